@@ -19,7 +19,7 @@ fn checked_out_commit() -> Option<String> {
     if !Path::new("../.git").exists() {
         return None;
     }
-    // A commit changes the branch, a checkout changes HEAD.
+    // A commit changes the branch ref, and a checkout changes HEAD.
     for name in ["HEAD", "refs/heads", "packed-refs", "reftable"] {
         let path = git(&["rev-parse", "--git-path", name])?;
         if Path::new(&path).exists() {

@@ -1,4 +1,4 @@
-//! Compiles the protocol with protox, so that no protoc binary is needed, and keeps the
+//! Compiles the protobuf files with protox, so that no `protoc` binary is needed, and writes the
 //! descriptor set for gRPC reflection.
 
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ fn main() -> Result<(), Box<dyn std::error::Error>> {
     let descriptors = protox::compile(&files, ["."])?;
     let out = PathBuf::from(std::env::var("OUT_DIR")?);
     std::fs::write(out.join("strongroom_descriptor.bin"), descriptors.encode_to_vec())?;
-    // Upload and read buffers are `Bytes`: no copy between the socket and the disk.
+    // Use `Bytes` for buffers to avoid a copy between the socket and the disk.
     tonic_prost_build::configure().bytes(".").compile_fds(descriptors)?;
     Ok(())
 }

@@ -1,4 +1,4 @@
-//! The compiler is told of the one flag that the simulation asks for.
+//! Declares the `tokio_unstable` cfg flag, which the simulation uses.
 
 fn main() {
     println!("cargo::rustc-check-cfg=cfg(tokio_unstable)");

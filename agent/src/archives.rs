@@ -1,6 +1,7 @@
-//! What the sources of Vault and Consul share, and their targets: both are servers that give and take their whole
-//! state as one archive. What is in such an archive, the package `agent-archive` knows. NeuVector's source uses
-//! the HTTP, the patience and the lines of plans, too.
+//! Code shared by the Vault and Consul sources and restore targets. Both servers export and import
+//! their whole state as one snapshot archive, whose format is handled by the `agent-archive` crate.
+//!
+//! The NeuVector source also uses the HTTP client, the retry policy and the plan entries.
 
 mod file;
 mod line;
@@ -26,12 +27,12 @@ pub use taken::{about, is_record_of};
 pub(crate) use tls::{Addresses, token_of};
 pub use tls::{TlsFiles, read_token};
 
-/// Does what takes long and waits for nobody, off the async threads.
+/// Runs long synchronous work on the blocking thread pool.
 pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send + 'static) -> T {
     match tokio::task::spawn_blocking(work).await.map_err(tokio::task::JoinError::try_into_panic) {
         Ok(done) => done,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),
-        // The program ends.
+        // The runtime is shutting down.
         Err(Err(_)) => std::future::pending().await,
     }
 }

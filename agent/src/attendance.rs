@@ -1,6 +1,8 @@
-//! Whether this agent may act. A cloned machine, a volume put back elsewhere or a second replica runs from a
-//! copy of an agent's directory, and is its cluster's agent as well as the first: the fleet hears every few
-//! seconds who runs, and holds all but one back. Nothing is backed up on an older word than that.
+//! Agent heartbeat, which ensures that only one instance of a cluster's agent is active.
+//!
+//! A cloned machine, a restored volume or a second replica runs from a copy of the agent's
+//! directory and has the same identity. Every instance sends a heartbeat every few seconds, and the
+//! coordinators keep all but one on standby. A backup requires a recent confirmation.
 
 use std::convert::Infallible;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,14 +19,15 @@ use crate::backup::BackupError;
 use crate::waits::{Waits, pauses};
 
 const EVERY: Duration = Duration::from_secs(5);
-/// Where the fleet refuses the agent, each question is an entry of its audit log.
+/// Maximum backoff while the coordinators reject the agent. Each rejected request adds an audit
+/// event.
 const REFUSED_MAX: Duration = Duration::from_secs(600);
-/// A word of the fleet counts for so long.
+/// How long a confirmation from the coordinators stays valid.
 const FRESH_MS: u64 = 10_000;
-/// An agent that ends does not wait longer for a fleet that does not answer.
+/// Timeout for the final heartbeat at shutdown.
 const FAREWELL: Duration = Duration::from_secs(1);
 
-/// The release of this agent, as it is reported to the coordinators.
+/// Returns the agent's version, as reported to the coordinators.
 pub(crate) fn version() -> AgentVersion {
     AgentVersion {
         version: env!("CARGO_PKG_VERSION").to_owned(),
@@ -32,7 +35,7 @@ pub(crate) fn version() -> AgentVersion {
     }
 }
 
-/// This process, and what the fleet last said about it.
+/// This process's identity and its latest active or standby status.
 #[derive(Clone)]
 pub(crate) struct Attendance {
     client: Arc<FleetClient>,
@@ -44,14 +47,14 @@ pub(crate) struct Attendance {
 
 #[derive(Default)]
 struct Now {
-    /// When it was last let act.
+    /// When the agent was last confirmed as active.
     let_act_ms: Option<u64>,
-    /// Since when, and why, it is held back.
+    /// When and why the agent was put on standby.
     held: Option<(u64, String)>,
 }
 
 impl Attendance {
-    /// Of an agent that works in this directory, at this place.
+    /// Creates the heartbeat for an agent with the given directory ID and location ID.
     pub(crate) fn new(
         client: Arc<FleetClient>,
         env: Env,
@@ -73,7 +76,8 @@ impl Attendance {
         Self { client, env, process, waits, now: Arc::default() }
     }
 
-    /// Lets nobody act who is held back; asks the fleet if its last word is old.
+    /// Fails if this instance is on standby. Sends a heartbeat first unless there is a recent
+    /// confirmation.
     pub(crate) async fn require(&self) -> Result<(), BackupError> {
         let let_act_ms = self.with(|now| now.let_act_ms);
         let now_ms = self.env.clock.elapsed_millis();
@@ -83,12 +87,12 @@ impl Attendance {
         self.say(false).await
     }
 
-    /// Whether another one acts, as far as is known.
+    /// Returns whether another instance is known to be active.
     pub(crate) fn is_held(&self) -> bool {
         self.with(|now| now.held.is_some())
     }
 
-    /// Says every few seconds that it runs.
+    /// Sends a heartbeat every few seconds, forever.
     pub(crate) async fn keep(&self) -> Infallible {
         let mut delays = pauses(EVERY, REFUSED_MAX);
         let mut delay = EVERY;
@@ -98,7 +102,7 @@ impl Attendance {
             let said = self.say(false).await;
             match &said {
                 Ok(()) | Err(BackupError::Held(_)) => fleet.is_over(),
-                // Before it was let act, whoever opens the session says so.
+                // Before the first confirmation, the code that opens the session reports the error.
                 Err(error) if self.with(|now| now.let_act_ms.is_some()) => {
                     fleet.failed(error.code(), error);
                 }
@@ -114,7 +118,7 @@ impl Attendance {
         }
     }
 
-    /// Says that it ends, so that another one need not wait until it is missed.
+    /// Announces shutdown, so that another instance can take over without waiting for a timeout.
     pub(crate) async fn leave(&self) {
         let _ = tokio::time::timeout(FAREWELL, self.say(true)).await;
     }
@@ -138,7 +142,7 @@ impl Attendance {
             });
         let held = match asked.await {
             Ok(answer) => answer.held,
-            // Coordinators of an older program: there, nobody is held back.
+            // Older coordinators never put an agent on standby.
             Err(error) if error.code() == Code::UnsupportedVersion => String::new(),
             Err(error) => return Err(error.into()),
         };

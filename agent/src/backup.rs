@@ -1,6 +1,7 @@
-//! From sources to an acknowledged recovery point: list, compare with what was last sent, read and
-//! seal what changed, prove that the keys are complete (invariant B4), upload, commit. Whatever
-//! ends it early leaves nothing that counts.
+//! The backup pipeline: lists the sources, compares them with the previous backup, reads and
+//! encrypts the changes, verifies that the keys are complete (invariant B4), uploads and commits.
+//!
+//! A run that ends early commits nothing.
 
 mod assemble;
 mod base;
@@ -43,75 +44,68 @@ pub(crate) use engine::Access;
 pub use engine::{BackupRequest, Engine, EngineStatus};
 pub(crate) use report::tell;
 
-/// Why a backup did not end in an acknowledged point.
+/// An error that prevented a backup from being acknowledged.
 #[derive(Debug, thiserror::Error)]
 pub enum BackupError {
-    /// The agent's directory or keys.
+    /// An error with the agent's directory or keys.
     #[error(transparent)]
     Home(#[from] HomeError),
-    /// No source can be reached.
+    /// No source is reachable.
     #[error("{}", all_of(.0))]
     Sources(Vec<SourceError>),
-    /// Sealing failed.
     #[error("cannot encrypt the backup: {}", why_not_sealed(.0))]
     Seal(#[from] SealError),
-    /// What was noted of the newest point.
+    /// An error with the local record of the newest backup.
     #[error(transparent)]
     Heads(#[from] HeadsError),
-    /// What the fleet holds of the point before cannot be opened or believed.
+    /// Part of the previous backup cannot be decrypted or verified.
     #[error("{what}: {source}")]
     Open {
-        /// Which part.
+        /// The affected part.
         what: &'static str,
-        /// What is wrong.
         #[source]
         source: Box<OpenError>,
     },
-    /// Manifests do not fit together.
     #[error("the previous backup's manifest is inconsistent with its base manifest: {0}")]
     Manifest(#[from] ManifestError),
-    /// The fleet did not answer, or refused.
+    /// The coordinators were unreachable or rejected the request.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// Bytes of the point before could not be read.
+    /// Data of the previous backup could not be read.
     #[error(transparent)]
     Store(Box<StoreError>),
-    /// One coordinator's word stands against another's.
+    /// Two coordinators contradict each other.
     #[error(
         "backup {sequence} is not confirmed: the coordinator at {by} acknowledged it, but the \
          coordinator at {against} does not have it; one of them is faulty or compromised"
     )]
     Denied {
-        /// The point.
         sequence: Sequence,
-        /// Where it was acknowledged.
+        /// Address of the coordinator that acknowledged the backup.
         by: String,
-        /// Where it is not.
+        /// Address of the coordinator that does not have it.
         against: String,
     },
-    /// The certificate is another cluster's.
     #[error(
         "the agent's certificate is for cluster {found}, but the config names {expected}: use the \
          certificate for that cluster, or correct `cluster` in agent.toml"
     )]
     OtherCluster {
-        /// Name in the config.
+        /// Cluster name in the config.
         expected: String,
-        /// Name in the fleet.
+        /// Cluster name according to the coordinators.
         found: String,
     },
-    /// Registered with another key.
     #[error(
         "the cluster is registered with signing key {registered}, but this agent has {ours}: \
          restore signing.key from your copy, or register the new key"
     )]
     OtherSigningKey {
-        /// Fingerprint in the fleet.
+        /// Fingerprint registered with the coordinators.
         registered: KeyFingerprint,
         /// Fingerprint of `signing.key`.
         ours: KeyFingerprint,
     },
-    /// The fleet's recovery key is not the pinned one.
     #[error(
         "refusing to encrypt for an unapproved recovery key: the coordinators report {found}, but \
          this agent pins {pinned}; compare both fingerprints with `recovery.pub`"
@@ -119,30 +113,28 @@ pub enum BackupError {
     OtherRecoveryKey {
         /// Fingerprint of `recovery.pub`.
         pinned: KeyFingerprint,
-        /// Fingerprint of what the fleet says.
+        /// Fingerprint reported by the coordinators.
         found: KeyFingerprint,
     },
-    /// Another agent acts that runs from a copy of this one's directory.
+    /// Another agent, running from a copy of this agent's directory, is active.
     #[error("{0}")]
     Held(String),
-    /// Somebody changed the store secret while a backup was made.
     #[error("the cluster key changed during the backup; nothing was committed")]
     KekChanged,
-    /// The fleet's answer makes no sense.
     #[error("the coordinator's response has a missing or invalid {0}")]
     Answer(&'static str),
-    /// The agent is being stopped.
     #[error("the backup was interrupted because the agent is stopping; nothing was committed")]
     Interrupted,
-    /// A bug.
+    /// A blocking task panicked. This is a bug.
     #[error(transparent)]
     Panicked(#[from] BlockingPanicked),
-    /// A bug: a blob was sealed and its place is not known.
+    /// The location of an encrypted blob is unknown. This is a bug.
     #[error("part of an item was lost between reading and encryption; this is a bug")]
     Lost,
 }
 
-/// A full disk is named as this host's: the fleet's coordinators have disks that fill, too.
+/// Describes an encryption error. A full disk is attributed to the agent's host, because
+/// coordinator disks can also fill up.
 fn why_not_sealed(error: &SealError) -> String {
     match error.code() {
         Code::NoSpace => {
@@ -155,7 +147,7 @@ fn why_not_sealed(error: &SealError) -> String {
 }
 
 impl BackupError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -177,7 +169,7 @@ impl BackupError {
 }
 
 impl BackupError {
-    /// Whether it is this host's disk that is full. A coordinator's is told by itself.
+    /// Returns whether this host's disk is full. Coordinators report their own full disks.
     pub(crate) fn is_of_full_disk(&self) -> bool {
         self.code() == Code::NoSpace && !matches!(self, Self::Api(_))
     }
@@ -195,12 +187,12 @@ impl From<StoreError> for BackupError {
     }
 }
 
-/// Sources that a point could not take anything new of.
+/// Returns the sources from which a backup could read nothing new.
 pub(crate) fn failed_sources(point: &v1::Point) -> impl Iterator<Item = &str> {
     sources_in(point, v1::ProofState::Failed)
 }
 
-/// Sources of which a point lacks something, or has it as it was before.
+/// Returns the sources for which a backup has missing or outdated items.
 pub(crate) fn unproved_sources(point: &v1::Point) -> impl Iterator<Item = &str> {
     sources_in(point, v1::ProofState::Unproved)
 }

@@ -1,6 +1,6 @@
-//! Opening what lies beneath a directory without ever following a symbolic link on the way, so
-//! that a link planted in a tree cannot lead a backup or a restore outside of it. Paths are
-//! bytes, relative, without `.` and `..`.
+//! Opens paths beneath a directory without following symbolic links, so that a planted link cannot
+//! redirect a backup or restore outside the tree. Paths are relative byte strings without `.` or
+//! `..`.
 
 use std::fs::File;
 use std::os::fd::{AsFd, OwnedFd};
@@ -11,31 +11,33 @@ use rustix::io::Errno;
 
 const OPEN_DIRECTORY: OFlags =
     OFlags::RDONLY.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-// Enough to get at what is in it; the right to list it is not needed.
+// Enough to reach the directory's entries, without requiring permission to list it.
 const OPEN_PASSAGE: OFlags =
     OFlags::PATH.union(OFlags::DIRECTORY).union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC);
-// Not blocking: what was a file may have become a fifo, whose open would wait for a writer.
+// Non-blocking, because the file may have been replaced by a FIFO, whose open would wait for a
+// writer.
 const OPEN_FILE: OFlags =
     OFlags::RDONLY.union(OFlags::NOFOLLOW).union(OFlags::CLOEXEC).union(OFlags::NONBLOCK);
 
-/// A directory under which everything happens.
+/// A directory to which all operations are confined.
 pub(crate) struct Root {
     fd: OwnedFd,
 }
 
 impl Root {
-    /// Opens the directory itself; that its own path may have links is the caller's wish.
+    /// Opens the root directory. Symbolic links in its own path are followed, because the caller
+    /// chose that path.
     pub(crate) fn open(path: &Path) -> rustix::io::Result<Self> {
         let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
         rustix::fs::open(path, flags, Mode::empty()).map(|fd| Self { fd })
     }
 
-    /// The directory itself.
+    /// Returns the root's file descriptor.
     pub(crate) fn fd(&self) -> &OwnedFd {
         &self.fd
     }
 
-    /// Opens a directory beneath; the empty path is the root.
+    /// Opens a directory beneath the root. The empty path is the root itself.
     pub(crate) fn directory(&self, path: &[u8]) -> rustix::io::Result<OwnedFd> {
         if path.is_empty() {
             return self.fd.try_clone().map_err(|_| Errno::MFILE);
@@ -43,7 +45,7 @@ impl Root {
         beneath(&self.fd, path, OPEN_DIRECTORY)
     }
 
-    /// Opens a directory beneath to get at what is in it by name: also one that this user may not list.
+    /// Opens a directory for access to its entries by name, even without permission to list it.
     pub(crate) fn passage(&self, path: &[u8]) -> rustix::io::Result<OwnedFd> {
         if path.is_empty() {
             return self.directory(path);
@@ -51,13 +53,13 @@ impl Root {
         beneath(&self.fd, path, OPEN_PASSAGE)
     }
 
-    /// Opens a file beneath for reading.
+    /// Opens a file beneath the root for reading.
     pub(crate) fn file(&self, path: &[u8]) -> rustix::io::Result<File> {
         beneath(&self.fd, path, OPEN_FILE).map(File::from)
     }
 }
 
-/// Opens a file in a directory for reading, not following a link of that name.
+/// Opens a file in a directory for reading. Fails if it is a symbolic link.
 pub(crate) fn file_in(directory: impl AsFd, name: &[u8]) -> rustix::io::Result<File> {
     openat(directory, name, OPEN_FILE, Mode::empty()).map(File::from)
 }
@@ -65,7 +67,7 @@ pub(crate) fn file_in(directory: impl AsFd, name: &[u8]) -> rustix::io::Result<F
 fn beneath(root: &OwnedFd, path: &[u8], flags: OFlags) -> rustix::io::Result<OwnedFd> {
     let resolve = ResolveFlags::BENEATH | ResolveFlags::NO_SYMLINKS | ResolveFlags::NO_MAGICLINKS;
     match openat2(root, path, flags, Mode::empty(), resolve) {
-        // An old kernel, or a filter of system calls that does not know it.
+        // The kernel is too old for `openat2`, or a seccomp filter blocks it.
         Err(Errno::NOSYS | Errno::PERM) => step_by_step(root, path, flags),
         other => other,
     }
@@ -87,7 +89,7 @@ fn check_part(part: &[u8]) -> rustix::io::Result<()> {
     if part.is_empty() || part == b"." || part == b".." { Err(Errno::XDEV) } else { Ok(()) }
 }
 
-/// A path's parent (empty for the root) and last name.
+/// Splits a path into its parent, which is empty for the root, and its last component.
 pub(crate) fn split(path: &[u8]) -> (&[u8], &[u8]) {
     match path.iter().rposition(|byte| *byte == b'/') {
         Some(slash) => (&path[..slash], &path[slash + 1..]),

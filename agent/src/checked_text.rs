@@ -1,11 +1,11 @@
-//! A checksum for JSON files that programs from before it still read: a last line of 32 blanks and
-//! tabs, which a JSON parser passes over. A changed digit in such a file would else be believed.
+//! A backward-compatible checksum for JSON files: a last line of 32 spaces and tabs, which JSON
+//! parsers ignore. Without it, a corrupted digit would go undetected.
 
 use sha2::{Digest, Sha256};
 
 const BITS: usize = 32;
 
-/// The text with its last line.
+/// Appends the checksum line.
 pub(crate) fn seal(mut text: Vec<u8>) -> Vec<u8> {
     text.push(b'\n');
     let line = line_of(&text);
@@ -13,7 +13,8 @@ pub(crate) fn seal(mut text: Vec<u8>) -> Vec<u8> {
     text
 }
 
-/// Whether a text is what was sealed. One without such a line was written before there was any.
+/// Returns whether the checksum matches. Text without a checksum line predates this format and is
+/// accepted.
 pub(crate) fn is_whole(text: &[u8]) -> bool {
     let Some(start) = text.len().checked_sub(BITS + 1) else { return true };
     let (before, line) = text.split_at(start);
@@ -21,7 +22,7 @@ pub(crate) fn is_whole(text: &[u8]) -> bool {
     !is_line || line == line_of(before)
 }
 
-/// The first bits of its SHA-256, a tab for each that is set.
+/// Encodes the first 32 bits of the text's SHA-256, with a tab for each set bit.
 fn line_of(text: &[u8]) -> [u8; BITS + 1] {
     let digest = Sha256::digest(text);
     std::array::from_fn(|at| match at {

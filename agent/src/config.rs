@@ -1,5 +1,5 @@
-//! `agent.toml`: what an agent backs up, where to, and with which files. Parsed and checked once;
-//! every problem names file, line, key and remedy. Reads no environment variable.
+//! Parses and validates `agent.toml`, which defines the sources, the coordinators and the agent's
+//! files. Errors name the file, line, key and fix. No environment variables are read.
 
 mod backups;
 mod loss_detection;
@@ -24,51 +24,54 @@ pub use crate::sources::SourceConfig;
 pub use backups::BackupsConfig;
 pub use loss_detection::LossDetectionConfig;
 
-/// An agent's configuration, checked.
+/// A validated agent configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
     /// Name of the cluster in the fleet.
     pub cluster: String,
-    /// Coordinators, `host:port`; any of them will do.
+    /// Coordinator addresses as `host:port`. Any one of them is sufficient.
     pub coordinators: Vec<String>,
     /// Directory of the KEK, the signing key, the cache and the spool.
     pub state_dir: PathBuf,
     /// The local socket, `agent.sock` in the state directory by default.
     pub socket: PathBuf,
-    /// `recovery.pub`: the recovery key that this cluster's key bundles must be sealed to.
+    /// Path of `recovery.pub`, the recovery key for which this cluster's key bundles must be
+    /// encrypted.
     pub recovery_key: PathBuf,
     /// Certificate, key and CA.
     pub tls: TlsFiles,
-    /// Where it serves `/metrics`, plain HTTP; none: nowhere.
+    /// Address that serves `/metrics` over plain HTTP. `None` disables it.
     pub metrics_listen: Option<SocketAddr>,
-    /// The Secret that holds the KEK; none: a file of the state directory does.
+    /// The Secret that holds the KEK. If `None`, the KEK is a file in the state directory.
     pub store_secret: Option<SecretPlace>,
-    /// How fast to upload.
+    /// Upload settings.
     pub upload: UploadConfig,
-    /// When everything is backed up, beside changes that are followed; none: once at first, and when asked to.
+    /// Schedule for backups of all sources, in addition to change-triggered ones. If `None`, there
+    /// is one initial backup, and others only on request.
     pub backups: Option<BackupsConfig>,
-    /// Whether somebody else says when, as the config has it: no schedule is missed then.
+    /// Whether the config explicitly leaves scheduling to an external system, so that no schedule
+    /// is expected.
     pub asks_for_no_schedule: bool,
-    /// How often the agent asks between backups what operators want of the keys, and looks at the KEK; zero:
-    /// never.
+    /// Interval between backups for polling key change requests and checking the KEK. Zero disables
+    /// polling.
     pub key_check: Duration,
-    /// Without a proved point for so many hours there is a finding.
+    /// Hours without a complete backup after which a finding is raised.
     pub stale_after_hours: u64,
     /// Thresholds for mass deletion and mass overwrite.
     pub loss_detection: LossDetectionConfig,
-    /// What is backed up.
+    /// The sources to back up.
     pub sources: Vec<SourceConfig>,
 }
 
-/// How fast to upload.
+/// Upload settings.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct UploadConfig {
-    /// Bytes per second of all uploads together; 0: as fast as the network.
+    /// Combined limit for all uploads in bytes per second. 0 means unlimited.
     pub limit_bytes_per_second: u64,
-    /// A point whose sealed bundles have at most so many bytes together is sent in one call, and its
-    /// bytes pass through the coordinators' log; 0: every point is uploaded before its commit. At most
-    /// 11264. Not used together with a limit on the rate.
+    /// Maximum total size of the encrypted bundles that are sent inline in the commit, and so pass
+    /// through the coordinators' Raft log. 0 always uploads before the commit. At most 11264.
+    /// Ignored if a rate limit is set.
     pub carry_bytes_max: u64,
 }
 
@@ -78,39 +81,34 @@ impl Default for UploadConfig {
     }
 }
 
-/// Why a configuration cannot be used.
+/// An error from loading the configuration.
 #[derive(Debug, thiserror::Error)]
 pub enum ConfigError {
-    /// The file cannot be read.
     #[error("cannot read the config file {}: {source}", crate::shown::path(path))]
     Read {
-        /// The file.
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// The file is not what a config file looks like.
+    /// The file has invalid syntax or structure.
     #[error("{}:{line}: {problem}", crate::shown::path(path))]
     Syntax {
-        /// The file.
         path: PathBuf,
-        /// The line, from 1.
+        /// Line number, starting at 1.
         line: usize,
-        /// What is wrong there and what to do.
+        /// The problem and its fix.
         problem: String,
     },
-    /// The values do not make sense; all problems together.
+    /// One or more values are invalid.
     #[error("{}: {}", crate::shown::path(path), problems.join("; "))]
     Values {
-        /// The file.
         path: PathBuf,
-        /// Each names its key and a remedy.
+        /// All problems, each with its key and a fix.
         problems: Vec<String>,
     },
 }
 
 impl ConfigError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         Code::InvalidConfig
@@ -136,7 +134,7 @@ struct RawConfig {
     backups: backups::RawBackups,
     #[serde(default)]
     loss_detection: LossDetectionConfig,
-    /// Read by their kinds.
+    /// Parsed separately by each source kind.
     sources: Vec<IgnoredAny>,
 }
 
@@ -144,7 +142,7 @@ const fn key_check_seconds() -> u64 {
     30
 }
 
-/// `[store_secret]`.
+/// The `[store_secret]` table.
 #[derive(Deserialize)]
 #[serde(deny_unknown_fields)]
 struct RawStoreSecret {
@@ -160,10 +158,7 @@ fn store_secret_name() -> String {
 }
 
 impl Config {
-    /// Reads and checks a config file. Relative paths in it are relative to its directory.
-    ///
-    /// # Errors
-    /// When it cannot be read, has an unknown or missing key, or a value that makes no sense.
+    /// Reads and validates a config file. Relative paths in it are resolved against its directory.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         let text = InputLimit::CONFIG
             .read_text(path)
@@ -171,10 +166,7 @@ impl Config {
         Self::parse(path, &text)
     }
 
-    /// Checks the text of a config file that stands at `path`.
-    ///
-    /// # Errors
-    /// As [`Config::load`].
+    /// Parses and validates the text of the config file at `path`.
     pub fn parse(path: &Path, text: &str) -> Result<Self, ConfigError> {
         let syntax = |error: &Error, also: &[&str]| ConfigError::Syntax {
             path: path.to_owned(),
@@ -185,7 +177,7 @@ impl Config {
         let tables = table.get_ref().iter().find(|(key, _)| key.get_ref() == "sources");
         let tables: Vec<Spanned<DeValue<'_>>> = match tables.map(|(_, found)| found.get_ref()) {
             Some(DeValue::Array(tables)) => tables.iter().cloned().collect(),
-            // Said by whoever reads all the others.
+            // Deserializing the rest of the config reports this error.
             Some(_) | None => Vec::new(),
         };
         let raw = RawConfig::deserialize(toml::Deserializer::from(table));
@@ -274,7 +266,7 @@ fn check_secret(base: &Path, raw: RawStoreSecret, problems: &mut Vec<String>) ->
     SecretPlace { connection, namespace: raw.namespace, name: raw.name }
 }
 
-/// Keys of every source.
+/// Keys that every source has.
 const COMMON: [&str; 2] = ["kind", "name"];
 
 #[derive(Deserialize)]
@@ -283,7 +275,7 @@ struct Common {
     name: Option<String>,
 }
 
-/// Reads one table of `[[sources]]`; what makes no sense is a problem.
+/// Parses one `[[sources]]` table, reporting invalid values to `table`.
 fn read_source(
     table: &mut Table<'_>,
     others: &[SourceConfig],
@@ -311,7 +303,7 @@ fn read_source(
     Ok(Some(SourceConfig { name, kind: Some(known), settings: (known.read)(table)? }))
 }
 
-/// Whether a key of the table itself, and not of one within it, stands there.
+/// Returns whether `span` is a key of the table itself, rather than of a nested table.
 fn has_key_at(table: &Spanned<DeValue<'_>>, span: Option<std::ops::Range<usize>>) -> bool {
     let DeValue::Table(keys) = table.get_ref() else { return false };
     keys.iter().any(|(key, _)| Some(key.span()) == span)
@@ -322,8 +314,8 @@ fn line_of(text: &str, span: Option<std::ops::Range<usize>>) -> usize {
     text.as_bytes()[..start].iter().filter(|byte| **byte == b'\n').count() + 1
 }
 
-/// Serde's sentence about an unknown key, with the key that was probably meant. `also`: keys that are known beside
-/// those that it names.
+/// Rewrites serde's message about an unknown or missing key, suggesting the likely intended key.
+/// `also` lists valid keys in addition to those that serde names.
 fn explain(message: &str, also: &[&str]) -> String {
     let mut quoted = message.split('`').skip(1).step_by(2);
     if message.starts_with("unknown field") {

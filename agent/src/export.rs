@@ -1,6 +1,7 @@
-//! A recovery point in one file, from which it is restored with no coordinator at all (invariant
-//! A1). A tar of `point.json`, `bundles/<sha256>` and `SHA256SUMS`, so that plain tools can look
-//! at it; everything in the bundles stays sealed. The same format holds safety files (P1).
+//! Export files, which hold one backup that can be restored without a coordinator (invariant A1).
+//!
+//! An export is a tar of `point.json`, `bundles/<sha256>` and `SHA256SUMS`, so standard tools can
+//! inspect it. The bundles stay encrypted. Safety files (P1) use the same format.
 
 mod partial;
 mod reader;
@@ -24,21 +25,21 @@ const FORMAT: &str = "strongroom export";
 const VERSION: u32 = 1;
 const POINT_NAME: &str = "point.json";
 const SUMS_NAME: &str = "SHA256SUMS";
-/// A tar ends with two blocks of zeros.
+/// Tar block size. An archive ends with two blocks of zeros.
 const BLOCK_BYTES: u64 = 512;
 const END_BYTES: u64 = 2 * BLOCK_BYTES;
 
-/// What an exported file holds.
+/// The type of an export file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum ExportKind {
-    /// A recovery point, as committed.
+    /// A committed backup.
     RecoveryPoint,
-    /// What a restore was about to overwrite; never committed anywhere.
+    /// Data that a restore was about to overwrite. It is never committed.
     Safety,
 }
 
-/// `point.json`.
+/// The contents of `point.json`.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 struct Description {
@@ -48,86 +49,71 @@ struct Description {
     point: PointInfo,
 }
 
-/// Why an exported file could not be written or read.
+/// An error from writing or reading an export file.
 #[derive(Debug, thiserror::Error)]
 pub enum ExportError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {what} {}: {source}", crate::shown::path(path))]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// The file.
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// There is a file of that name; exports are never overwritten.
+    /// The file already exists. Exports are never overwritten.
     #[error("{} already exists; choose another name, or remove the file", crate::shown::path(path))]
     Exists {
-        /// The file.
         path: PathBuf,
     },
-    /// Some other file.
     #[error("{} is not a strongroom export: {what}", crate::shown::path(path))]
     NotAnExport {
-        /// The file.
         path: PathBuf,
-        /// How one can tell.
+        /// The check that failed.
         what: &'static str,
     },
-    /// Of a newer program.
+    /// The file was written by a newer version.
     #[error(
         "{} has the unsupported export version {found}; use a newer strongroom",
         crate::shown::path(path)
     )]
     Version {
-        /// The file.
         path: PathBuf,
-        /// Its version.
         found: u32,
     },
-    /// Its end is missing.
     #[error(
         "the export {} is truncated ({bytes} bytes); copy it again from an intact source",
         crate::shown::path(path)
     )]
     CutShort {
-        /// The file.
         path: PathBuf,
-        /// Bytes that are there.
+        /// Actual size of the file.
         bytes: u64,
     },
-    /// An entry is not what it was when the file was written.
+    /// An entry has changed since the file was written.
     #[error("the export {} is damaged: {entry} {what}; use another copy", crate::shown::path(path))]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// The entry.
         entry: String,
-        /// What is wrong with it.
         what: &'static str,
     },
-    /// A bundle in it is not what it should be.
+    /// A bundle in the export is invalid.
     #[error("cannot read the export {}: bundle {id}: {source}", crate::shown::path(path))]
     Bundle {
-        /// The file.
         path: PathBuf,
-        /// The bundle.
         id: BundleId,
-        /// What is wrong with it.
         #[source]
         source: Box<OpenError>,
     },
-    /// A bundle that the point needs could not be read from the store.
+    /// A bundle that the backup needs could not be read from the store.
     #[error(transparent)]
     Store(Box<StoreError>),
-    /// A bug.
+    /// A blocking task panicked. This is a bug.
     #[error(transparent)]
     Panicked(#[from] BlockingPanicked),
 }
 
 impl ExportError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {

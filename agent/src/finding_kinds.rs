@@ -1,4 +1,5 @@
-//! What an agent tells people whatever it backs up. Each kind of source has a table of its own in its room.
+//! Finding kinds that an agent raises regardless of its sources. Each source kind defines its own
+//! findings in its module.
 
 pub mod source;
 

@@ -1,5 +1,5 @@
-//! How an agent raises and clears findings: each is made from an entry of a table, and knows nothing of names or paths of
-//! what is backed up (invariant K1).
+//! Constructors for the findings that an agent raises and clears. Each is built from a finding
+//! kind, and contains no names or paths of backed-up data (invariant K1).
 
 use proto::v1;
 use proto_types::{FindingKind, Severity, count};
@@ -7,13 +7,13 @@ use proto_types::{FindingKind, Severity, count};
 use crate::finding_kinds::{self, BACKUP_FAILING, POINTS_TOO_OLD, source};
 use crate::sources::KINDS;
 
-/// The tables of all that an agent tells.
+/// Returns all tables of finding kinds that an agent can raise.
 pub fn tables() -> impl Iterator<Item = &'static [FindingKind]> {
     let of_kinds = KINDS.into_iter().map(|kind| kind.findings);
     [finding_kinds::ALL, source::ALL].into_iter().chain(of_kinds)
 }
 
-/// Raises one, as bad and with the remedy that its kind has.
+/// Builds a finding with its kind's default severity and remedy.
 pub(crate) fn raise(
     kind: &FindingKind,
     subject: impl Into<String>,
@@ -22,7 +22,7 @@ pub(crate) fn raise(
     raise_as(kind, kind.severity, subject, message)
 }
 
-/// Raises a finding that protects the backups `held_points` from retention while it is open.
+/// Builds a finding that protects the backups `held_points` from retention while it is open.
 pub(crate) fn raise_holding(
     kind: &FindingKind,
     subject: &str,
@@ -32,7 +32,7 @@ pub(crate) fn raise_holding(
     v1::Finding { held_points, ..raise(kind, subject, message) }
 }
 
-/// Raises one where it may be worse than usual, or less bad.
+/// Builds a finding with a specific severity.
 pub(crate) fn raise_as(
     kind: &FindingKind,
     severity: Severity,
@@ -47,19 +47,19 @@ pub(crate) fn raise_as(
     finding
 }
 
-/// Clears one that an agent may have raised.
+/// Builds an entry that clears a finding, if it is open.
 pub(crate) fn clear(kind: impl Into<String>, subject: impl Into<String>) -> v1::Finding {
     v1::Finding { kind: kind.into(), subject: subject.into(), ..v1::Finding::default() }
 }
 
-/// What is said when no backup succeeds, though the fleet and the sources answer. The reason may name what is
-/// backed up: the agent's log has it.
+/// Builds the finding for backups that keep failing although the coordinators and sources respond.
+/// The detailed error may name backed-up data, so it appears only in the agent's log.
 pub(crate) fn failing(code: &str) -> v1::Finding {
     let message = format!("backups have been failing for at least five minutes: {code}");
     raise(&BACKUP_FAILING, "", message)
 }
 
-/// What is said when the newest proved point is too old, or when there never was one for so long.
+/// Builds the finding for a cluster that has had no complete backup for `hours`.
 pub(crate) fn too_old(hours: u64, was_any: bool) -> v1::Finding {
     let hours = count(hours, "hour");
     let message = match was_any {

@@ -1,5 +1,5 @@
-//! Watching over what the agent's sources name, and over the agent itself: what people are told while
-//! it runs. Looks once a second at what is known, and asks nobody.
+//! Monitors the agent and the workloads that its sources name, and reports findings while the agent
+//! runs. It evaluates already known state once a second, without querying anything.
 
 mod holds;
 mod notes;
@@ -26,22 +26,23 @@ use crate::{findings, scheduled};
 use notes::{Known, Notes};
 
 const LOOK: Duration = Duration::from_secs(1);
-/// Findings of the agent itself, which are over when their cause is.
+/// Findings about the agent itself, which clear when their cause is gone.
 const OF_AGENT: [&FindingKind; 4] =
     [&POINTS_TOO_OLD, &BACKUP_FAILING, &BACKUPS_NOT_SCHEDULED, &AGENT_DISK_FULL];
 const HOUR_MILLIS: u64 = 3_600_000;
 
-/// Tells of points that were acknowledged, or found in the fleet.
+/// Notifies listeners of backups that were acknowledged or found on the coordinators.
 #[derive(Default)]
 pub(crate) struct Points(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// `None`: nobody listens yet.
+    /// `None` until the listeners are registered.
     listeners: Option<Vec<Arc<dyn Listener>>>,
-    /// For whoever begins to listen. Afterwards it is not kept: it has the list of all items.
+    /// The newest backup, kept only until the listeners are registered because it holds the full
+    /// item list.
     newest: Option<SeenPoint>,
-    /// When the newest point was committed of which everything was proved.
+    /// Commit time of the newest complete backup.
     proved: Option<LogTime>,
 }
 
@@ -56,7 +57,7 @@ impl Points {
         if is_proved && !point.manifest.proofs.is_empty() {
             crate::telemetry::proved(point.committed);
         }
-        // The changes of a cluster would make an old export look young.
+        // Skip partial backups: frequent cluster changes would make a stale export look recent.
         if is_proved && !point.is_partial {
             state.proved = state.proved.max(Some(point.committed));
         }
@@ -66,7 +67,8 @@ impl Points {
         }
     }
 
-    /// With what an agent before this one knew.
+    /// Registers the guards' listeners. `proved` is the time of the last complete backup, as saved
+    /// by an earlier run.
     fn listen(&self, guards: &[Box<dyn Guard>], proved: Option<LogTime>) {
         let mut state = self.state();
         state.proved = state.proved.max(proved);
@@ -85,10 +87,11 @@ impl Points {
 /// Kind and subject of a finding.
 type Key = (String, String);
 type Findings = BTreeMap<Key, v1::Finding>;
-/// What was told; `None`: by an agent before this one, in words that are not known here.
+/// The reported findings. `None` means that an earlier run reported the finding, so its text is
+/// unknown.
 type Told = BTreeMap<Key, Option<v1::Finding>>;
 
-/// Watches until the agent may not go on, and says why.
+/// Runs the monitoring loop until the agent must stop, and returns the reason.
 pub(crate) async fn keep(
     service: &Local,
     config: &Config,
@@ -112,13 +115,13 @@ async fn keep_on(
     let mut notes = Notes::load(env, &config.state_dir).await;
     let mut guards = begin(config, followers, &notes, env, stop).await;
     points.listen(&guards, notes.known().proved_ms.map(LogTime::from_millis));
-    // Not before the fleet said where it stands: what the newest point holds decides.
+    // Wait for the session, because the guards' decisions depend on the newest backup.
     while service.cluster().is_none() {
         tokio::time::sleep(LOOK).await;
     }
     let mut told: Told = notes.told().map(|key| (key, None)).collect();
     if notes.known().since_ms.is_none() {
-        // An agent before this one, on another disk, may have told anything.
+        // An earlier agent with another state directory may have raised any of these findings.
         for guard in &guards {
             let key = |kind: &&FindingKind| ((kind.name.to_owned(), guard.label()), None);
             told.extend(guard.kinds().iter().map(key));
@@ -137,7 +140,7 @@ async fn keep_on(
             let mut guards = guards.iter();
             guards.any(|guard| guard.label() == *subject && guard.is_unsure(now, kind))
         };
-        // What nobody can judge now stands as it was told.
+        // Findings that cannot be evaluated now stay open as reported.
         let unsure: Told =
             told.extract_if(.., |key, _| !findings.contains_key(key) && may_stand(key)).collect();
         let changes = changes(&told, &findings);
@@ -173,7 +176,7 @@ async fn keep_on(
     }
 }
 
-/// What is told of the agent itself.
+/// Returns the current findings about the agent itself.
 fn of_agent(
     service: &Local,
     config: &Config,
@@ -181,7 +184,7 @@ fn of_agent(
     proved: Option<LogTime>,
     since: LogTime,
 ) -> impl Iterator<Item = v1::Finding> {
-    // A cluster that never had a proved point is judged by how long it has waited for one.
+    // If there has never been a complete backup, measure from the agent's first run.
     let age = env.clock.now().millis_since(proved.unwrap_or(since));
     let is_old = age > config.stale_after_hours.saturating_mul(HOUR_MILLIS);
     let too_old = is_old.then(|| findings::too_old(config.stale_after_hours, proved.is_some()));
@@ -216,7 +219,8 @@ async fn begin(
     env.blocking("start watching", beginning).await.unwrap_or_default()
 }
 
-/// Waits for something that may take minutes. Meanwhile nothing is told, but who falls is seen to fall.
+/// Awaits `work`, which may take minutes. Nothing is reported meanwhile, but the guards keep
+/// polling so that they notice failures.
 async fn looking_on<T>(
     guards: &mut [&mut Box<dyn Guard>],
     env: &Env,
@@ -234,7 +238,7 @@ async fn looking_on<T>(
     }
 }
 
-/// What to raise and what to clear, from what was told before.
+/// Returns the findings to raise and to clear, relative to those already reported.
 fn changes(told: &Told, findings: &Findings) -> (Vec<v1::Finding>, Vec<v1::Finding>) {
     let is_new = |(key, finding): &(&Key, &v1::Finding)| {
         told.get(*key).is_none_or(|told| told.as_ref() != Some(*finding))

@@ -1,6 +1,8 @@
-//! What an operator's machine remembers of clusters: the signing key pinned at registration and
-//! the newest point seen. With it a coordinator that serves an older state, or another cluster's,
-//! is found out (invariant K3). A JSON file; the caller says where.
+//! The pin store: a JSON file in which a user's machine records each cluster's signing key, pinned
+//! at registration, and the newest backup seen.
+//!
+//! It detects a coordinator that serves stale state or another cluster's data (invariant K3). The
+//! caller chooses the file's path.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -16,72 +18,63 @@ use crate::home::io_code;
 
 const VERSION: u32 = 1;
 
-/// Why pins cannot be read, written or changed.
+/// An error from reading, writing or updating the pin store.
 #[derive(Debug, thiserror::Error)]
 pub enum HeadsError {
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {what} the pin store {}: {source}", crate::shown::path(path))]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// The file.
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// Not what this program writes.
     #[error(
         "the pin store {} is damaged ({source}). Replace it with a copy, or move it away to continue. \
          Without it, this machine cannot detect a rollback until it has seen each cluster again",
         crate::shown::path(path)
     )]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// Where it is wrong.
         source: serde_json::Error,
     },
-    /// Of a newer program.
+    /// The file was written by a newer version.
     #[error(
         "the pin store {} has the unsupported version {found}; use a newer strongroom",
         crate::shown::path(path)
     )]
     Version {
-        /// The file.
         path: PathBuf,
-        /// Its version.
         found: u32,
     },
-    /// Another key is pinned already.
+    /// A different key is already pinned.
     #[error(
         "cluster {name} is pinned to signing key {pinned}, not {offered}. If its agent was set up again, \
          remove the cluster's entry from the pin store (pins.json)"
     )]
     OtherKey {
-        /// The cluster's name.
         name: String,
         /// Fingerprint of the pinned key.
         pinned: String,
-        /// Fingerprint of the key offered.
+        /// Fingerprint of the offered key.
         offered: String,
     },
-    /// The name stands for another cluster than before.
+    /// The name now refers to a different cluster.
     #[error(
         "the name {name} belonged to cluster {known}, but the coordinator now serves data of cluster \
          {offered} under it; try another coordinator"
     )]
     OtherCluster {
-        /// The name.
         name: String,
-        /// The cluster it stood for.
+        /// The cluster that the name referred to before.
         known: ClusterId,
-        /// The cluster it is said to be.
+        /// The cluster that the coordinator offered.
         offered: ClusterId,
     },
 }
 
 impl HeadsError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -94,42 +87,40 @@ impl HeadsError {
     }
 }
 
-/// The newest point seen of a cluster.
+/// The newest backup seen of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SeenHead {
-    /// The point.
     pub sequence: Sequence,
-    /// Its manifest.
     pub manifest: BundleId,
-    /// The point that the manifest was sealed for: older than `sequence` when nothing changed.
+    /// The backup for which the manifest was written. It is older than `sequence` if nothing
+    /// changed.
     pub manifest_sequence: Sequence,
-    /// When it was committed, as the fleet said; not known of what earlier versions noted.
+    /// Commit time reported by the coordinators. Absent in records from older versions.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub committed_ms: Option<LogTime>,
 }
 
-/// What is remembered of one cluster.
+/// The pin store entry of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct KnownCluster {
-    /// Its fleet.
     pub fleet: FleetId,
-    /// Its name in the fleet.
     pub name: String,
     /// The key that signs its bundles, pinned at registration.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub signing_key: Option<SigningPublicKey>,
-    /// Keys pinned before it. What they signed opens, and proves nothing: who has found one can sign with it.
+    /// Previously pinned keys. Bundles that they signed can be opened but are unverified, because
+    /// anyone who obtains such a key can sign with it.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub former_signing_keys: Vec<SigningPublicKey>,
-    /// The newest point seen.
+    /// The newest backup seen.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub head: Option<SeenHead>,
 }
 
 impl KnownCluster {
-    /// Whether an operator put another key in the place of this one.
+    /// Returns whether a user has replaced `signer` with another key.
     #[must_use]
     pub fn has_replaced(&self, signer: &SigningPublicKey) -> bool {
         self.former_signing_keys.contains(signer)
@@ -148,21 +139,20 @@ struct Stored {
 pub struct KnownHeads {
     path: Option<PathBuf>,
     clusters: BTreeMap<ClusterId, KnownCluster>,
-    /// Whether there is anything that the file does not have.
+    /// Whether there are unsaved changes.
     changed: bool,
 }
 
 impl KnownHeads {
-    /// A store without a file: nothing is known, and nothing is kept.
+    /// Creates an empty store that is never saved.
     #[must_use]
     pub fn nothing() -> Self {
         Self::default()
     }
 
-    /// Reads the file; one that is not there yet knows nothing.
+    /// Loads the store. A missing file gives an empty store.
     ///
-    /// # Errors
-    /// When it is damaged, newer, or cannot be read: never taken for an empty one.
+    /// A damaged, newer or unreadable file is an error, and is never treated as empty.
     pub fn load(path: &Path) -> Result<Self, HeadsError> {
         let mut heads = Self { path: Some(path.to_owned()), ..Self::default() };
         let bytes = match std::fs::read(path) {
@@ -173,7 +163,7 @@ impl KnownHeads {
             }
         };
         let damaged = |source| HeadsError::Damaged { path: path.to_owned(), source };
-        // First: a newer one has fields that nobody knows here.
+        // Check the version first, because a newer file has unknown fields.
         if let Some(found) =
             crate::notes::newer(&bytes, VERSION).filter(|_| checked_text::is_whole(&bytes))
         {
@@ -193,16 +183,15 @@ impl KnownHeads {
         Ok(heads)
     }
 
-    /// What is known of a cluster.
+    /// Returns a cluster's entry.
     #[must_use]
     pub fn cluster(&self, id: ClusterId) -> Option<&KnownCluster> {
         self.clusters.get(&id)
     }
 
-    /// Pins the key that signs a cluster's bundles. Call [`KnownHeads::save`] after.
+    /// Pins the key that signs a cluster's bundles. Call [`KnownHeads::save`] afterward.
     ///
-    /// # Errors
-    /// When another key is pinned already.
+    /// Fails if a different key is already pinned.
     pub fn pin(
         &mut self,
         fleet: FleetId,
@@ -225,8 +214,8 @@ impl KnownHeads {
         }
     }
 
-    /// Pins a key that an operator compared, in the place of the one before: what that one signed still
-    /// opens. Call [`KnownHeads::save`] after.
+    /// Replaces the pinned key with one that a user has verified. Bundles signed with the previous
+    /// key can still be opened. Call [`KnownHeads::save`] afterward.
     pub fn pin_successor(
         &mut self,
         fleet: FleetId,
@@ -243,10 +232,8 @@ impl KnownHeads {
         self.changed = true;
     }
 
-    /// Checks that a name still stands for the same cluster.
-    ///
-    /// # Errors
-    /// [`HeadsError::OtherCluster`] when it was another one's.
+    /// Checks that a name still refers to the same cluster, and returns
+    /// [`HeadsError::OtherCluster`] if it does not.
     pub fn check_name(
         &self,
         fleet: FleetId,
@@ -266,8 +253,8 @@ impl KnownHeads {
         }
     }
 
-    /// Remembers a point that was opened and verified, if it is newer than the one known.
-    /// Returns whether anything changed, so that [`KnownHeads::save`] is worth a call.
+    /// Records a decrypted and verified backup if it is newer than the known one. Returns whether
+    /// anything changed, in which case [`KnownHeads::save`] should be called.
     pub fn observe(&mut self, fleet: FleetId, id: ClusterId, name: &str, seen: SeenHead) -> bool {
         let known = self.entry(fleet, id, name);
         if known.head.is_some_and(|head| head.sequence >= seen.sequence) {
@@ -278,11 +265,10 @@ impl KnownHeads {
         true
     }
 
-    /// Writes the file, if there is one and anything changed: under a lock, with what other
-    /// programs noted meanwhile, by temporary file, fsync and rename.
+    /// Saves any changes, if the store has a file. Takes a lock, merges concurrent changes from
+    /// other processes, and replaces the file atomically with fsync and rename.
     ///
-    /// # Errors
-    /// When it cannot be written, or another program pinned another key meanwhile.
+    /// Fails if another process has pinned a different key in the meantime.
     pub fn save(&mut self) -> Result<(), HeadsError> {
         let Some(path) = self.path.clone().filter(|_| self.changed) else { return Ok(()) };
         let io = |what| {
@@ -294,7 +280,8 @@ impl KnownHeads {
             name.push(ending);
             PathBuf::from(name)
         };
-        // Of the file itself a lock would not outlive the rename.
+        // Use a separate lock file, because a lock on the store itself would not survive the
+        // rename.
         let lock = File::create(beside(".lock")).map_err(io("lock"))?;
         rustix::fs::flock(&lock, FlockOperation::LockExclusive)
             .map_err(|error| io("lock")(error.into()))?;
@@ -315,7 +302,7 @@ impl KnownHeads {
         Ok(())
     }
 
-    /// Takes in what the file has: nothing that was seen or pinned is lost.
+    /// Merges the file's entries, without losing any pin or observed backup.
     fn merge(&mut self, stored: Self) -> Result<(), HeadsError> {
         for (id, theirs) in stored.clusters {
             let ours = self.cluster(id);
@@ -323,12 +310,12 @@ impl KnownHeads {
                 known.zip(key).is_some_and(|(known, key)| known.former_signing_keys.contains(&key))
             };
             if followed(Some(&theirs), ours.and_then(|ours| ours.signing_key)) {
-                // Another program heard of the successor first.
+                // Another process learned of the successor key first.
                 let known = self.entry(theirs.fleet, id, &theirs.name);
                 known.signing_key = theirs.signing_key;
                 known.former_signing_keys.clone_from(&theirs.former_signing_keys);
             } else if followed(ours, theirs.signing_key) {
-                // This one did.
+                // This process already has the successor key.
             } else if let Some(key) = theirs.signing_key {
                 self.pin(theirs.fleet, id, &theirs.name, key)?;
             }

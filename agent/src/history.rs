@@ -1,5 +1,8 @@
-//! What changed in the points of a cluster, and when, without opening each point. Every manifest is read once, and
-//! two points with one base are compared by their deltas alone. `reader` and `tell` fetch; all else is pure.
+//! Change history across a cluster's backups, computed without opening each backup.
+//!
+//! Every manifest is read once, and two backups with the same base are compared by their deltas
+//! alone. Only the manifest reader and the diff renderer fetch data. The other modules perform no
+//! I/O.
 
 pub(crate) mod fields;
 mod groups;
@@ -38,32 +41,30 @@ use crate::point_store::PointInfo;
 use crate::progress::{Phase, Progress, ProgressEvent};
 use reader::{Part, lasting};
 
-/// Manifests that are fetched and opened at the same time.
+/// Number of manifests fetched and decrypted concurrently.
 const READS_AT_ONCE: usize = 8;
 
-/// Which items are looked for.
+/// A predicate that selects items.
 pub type Wanted = Arc<dyn Fn(&Item) -> bool + Send + Sync>;
 
-/// Points that could not be read, and why: what they hold is not known.
+/// Backups that could not be read, with the reason. Their contents are unknown.
 pub type Unread = Vec<(Sequence, String)>;
 
-/// What a point has of what is looked for.
+/// The selected items of one backup.
 #[derive(Debug, Clone)]
 pub struct Seen {
-    /// The point.
     pub info: PointInfo,
-    /// Its items.
     pub items: Items,
-    /// What its manifest says was proved.
+    /// The status of each source, according to the manifest.
     pub proofs: Vec<Proof>,
-    /// The manifest that its own names as the one before, where that was read.
+    /// The preceding manifest that this one names, if that was read.
     pub predecessor: Option<BundleId>,
-    /// The metadata of its sources.
+    /// The metadata of the backup's sources.
     pub metadata: Arc<SourceMetadata>,
 }
 
 impl Seen {
-    /// What an opened point has.
+    /// Selects the items of an opened backup.
     #[must_use]
     pub fn of(point: &OpenedPoint, wanted: &Wanted) -> Self {
         let items = point.manifest().items.iter().filter(|item| wanted(item));
@@ -77,34 +78,34 @@ impl Seen {
     }
 }
 
-/// Wants whatever there is.
+/// Returns a filter that selects every item.
 #[must_use]
 pub fn everything() -> Wanted {
     Arc::new(|_: &Item| true)
 }
 
-/// What was found.
+/// The result of a history search.
 #[derive(Debug, Default)]
 pub struct History {
-    /// Every point that was read, newest first.
+    /// Every backup that was read, newest first.
     pub seen: Vec<Seen>,
-    /// The others.
+    /// The backups that could not be read.
     pub unread: Unread,
 }
 
-/// How far back to look.
+/// How far back to search.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Until {
-    /// To the newest point that has any of it.
+    /// Stop at the newest backup that has a matching item.
     Found,
-    /// To the first point of all.
+    /// Search all backups.
     Beginning,
 }
 
-/// Looks for items in the points of a cluster, newest first as they are given.
+/// Searches a cluster's backups, given newest first, for matching items.
 ///
-/// # Errors
-/// When the fleet does not answer. A point that is damaged, gone, or needs another key, is told of instead.
+/// Fails if the coordinators are unreachable. A backup that is damaged, pruned or needs another key
+/// is listed as unread instead.
 pub async fn search(
     reader: &Reader<'_>,
     points: &[PointInfo],
@@ -121,10 +122,8 @@ pub async fn search(
     Ok(History { seen: all, unread })
 }
 
-/// What changed from each of these points, newest first, to the next; back to the first that is older than `since`.
-///
-/// # Errors
-/// As [`search`].
+/// Computes the changes between consecutive backups, given newest first, back to the first one
+/// older than `since`. Fails in the same cases as [`search`].
 pub async fn timeline(
     reader: &Reader<'_>,
     points: &[PointInfo],
@@ -137,19 +136,21 @@ pub async fn timeline(
         timeline.add_older(seen);
         if is_done { ControlFlow::Break(()) } else { ControlFlow::Continue(()) }
     };
-    // Names are matched with what changed, and not with each item of each full manifest.
+    // Apply the filter only to changed items, rather than to every item of every full manifest.
     let unread = walk(reader, points, None, progress, see).await?;
     Ok((timeline, unread))
 }
 
-/// Of points that could not be read, takes out those that are not listed any more: they were removed meanwhile.
+/// Removes and returns the unread backups that are no longer listed, because they were pruned in
+/// the meantime.
 pub fn take_removed(unread: &mut Unread, listed: &[PointInfo]) -> Vec<Sequence> {
     let listed: HashSet<Sequence> = listed.iter().map(|info| info.sequence).collect();
     let removed = unread.extract_if(.., |(sequence, _)| !listed.contains(sequence));
     removed.map(|(sequence, _)| sequence).collect()
 }
 
-/// Hands over each point that can be read. A manifest is kept until the last point that needs it.
+/// Calls `see` for each readable backup. A manifest stays in memory until the last backup that
+/// needs it.
 pub(crate) async fn walk(
     reader: &Reader<'_>,
     points: &[PointInfo],
@@ -190,7 +191,7 @@ pub(crate) async fn walk(
     Ok(unread)
 }
 
-/// A point, of its manifest and its base; checked as a point is that is opened.
+/// Combines a backup's manifest with its base, applying the same checks as opening the backup.
 fn list(info: &PointInfo, parts: &HashMap<BundleId, Result<Part, String>>) -> Result<Seen, String> {
     let part = |id: &BundleId| match parts.get(id) {
         Some(Ok(part)) => Ok(part),

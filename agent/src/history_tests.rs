@@ -4,7 +4,7 @@ use proto_types::{ClusterId, Epoch, FleetId, SigningPublicKey};
 use super::*;
 use crate::opened::Claims;
 
-/// An item whose content is known by a number.
+/// Builds an item whose content is identified by a number.
 pub(crate) fn item(source: &str, path: &str, kind: ItemKind, content: u8) -> Item {
     Item {
         key: ItemKey { source: source.to_owned(), path: path.as_bytes().to_vec() },
@@ -49,7 +49,8 @@ fn info(sequence: u64, lineage: u32, manifest: u8, base: Option<u8>) -> PointInf
     }
 }
 
-/// A point with a manifest of its own, which follows that of the point before it; `menu`: the content of its one file.
+/// Builds a backup with its own manifest, which follows the previous backup's. `menu` is the
+/// content of its only file.
 fn seen(number: u8, menu: Option<u8>) -> Seen {
     let items = menu.map(|content| item("files", "menu", ItemKind::File, content));
     Seen {
@@ -61,7 +62,7 @@ fn seen(number: u8, menu: Option<u8>) -> Seen {
     }
 }
 
-/// Of points, oldest first.
+/// Builds a timeline from backups given oldest first.
 fn timeline_of(points: impl DoubleEndedIterator<Item = Seen>) -> Timeline {
     let mut timeline = Timeline::new(everything());
     points.rev().for_each(|seen| timeline.add_older(seen));
@@ -70,7 +71,8 @@ fn timeline_of(points: impl DoubleEndedIterator<Item = Seen>) -> Timeline {
 
 #[test]
 fn history_says_when_an_item_came_changed_and_went() {
-    // Oldest first: not there, made, the same, changed, its mode too, gone, back, under other keys.
+    // Oldest first: absent, created, unchanged, changed, mode changed, deleted, recreated,
+    // encrypted with other keys.
     let states: [(u32, Option<(u8, u32)>); 8] = [
         (1, None),
         (1, Some((1, 0o644))),
@@ -112,7 +114,7 @@ fn history_has_no_exact_time_where_points_are_gone() {
         predecessor: Some(BundleId::from_bytes([manifest; 32])),
         ..seen
     };
-    // It is said to equal the point that this manifest was sealed for.
+    // An unchanged backup that reuses the manifest of `of`.
     let unchanged = |number: u8, of: Seen| {
         let info = info(number.into(), 1, 0, None);
         Seen {
@@ -123,11 +125,11 @@ fn history_has_no_exact_time_where_points_are_gone() {
     let points = [
         seen(3, Some(1)),
         seen(4, Some(2)),
-        // 5 and 6 are gone, and may have had it.
+        // 5 and 6 were pruned, and may have had the change.
         seen(7, Some(3)),
-        // 8 and 9 are gone, and were equal to 7.
+        // 8 and 9 were pruned, and were identical to 7.
         after(7, seen(10, Some(4))),
-        // 11 is gone, which had it first.
+        // 11, which had the change first, was pruned.
         unchanged(12, seen(11, Some(5))),
         unchanged(20, seen(11, Some(5))),
     ];
@@ -142,7 +144,7 @@ fn history_has_no_exact_time_where_points_are_gone() {
     assert!(timeline.follows_gap(5), "the oldest is not the first");
     assert!(!timeline_of([after(0, seen(5, None))].into_iter()).follows_gap(0));
 
-    // What may have been within a time is taken for it.
+    // A change that may fall within the range is included.
     let at = |second: u64| LogTime::from_millis(second * 1000);
     timeline.keep_within(at(5), Some(at(11)));
     assert_eq!(times(&timeline), [(Some(10), 12), (None, 10), (Some(4), 7)]);
@@ -231,7 +233,7 @@ fn a_points_items_are_its_bases_without_the_removed_and_with_its_own() {
     };
     assert_eq!(paths(&delta).as_deref(), Ok("bc"));
     assert_eq!(paths(&full).as_deref(), Ok("ab"));
-    // A point is not what another one's manifest says, and without its base nothing is known of it.
+    // A backup is rejected if its manifest belongs to another backup, or if its base is missing.
     let other = PointInfo { sequence: Sequence::new(7), ..delta.clone() };
     assert!(paths(&other).unwrap_err().contains("belongs to backup 2"));
     assert_eq!(paths(&lost), Err("it is gone".to_owned()));

@@ -1,6 +1,8 @@
-//! The agent's directory: its two keys, its instance id, the cache and the spool, with an
-//! exclusive lock. Keys are made by [`init`]; one that is lost later is made anew by the agent, which
-//! says so in a finding (`store_secret`, `backup::lost_keys`).
+//! The agent's state directory, which is locked exclusively and holds the cluster key, signing key,
+//! instance ID, cache and spool.
+//!
+//! [`init`] creates the keys. If one is lost later, the agent replaces it and raises a finding
+//! (`store_secret`, `backup::lost_keys`).
 
 use std::fs::{DirBuilder, File, OpenOptions, Permissions};
 use std::io::Write;
@@ -20,93 +22,83 @@ use crate::kubernetes::{ApiFailure, SecretPlace};
 use crate::store_secret::{Change, FilePlace, KEK_FILE, KubernetesPlace, Place, StoreSecret};
 
 const SIGNING_FILE: &str = "signing.key";
-/// Made when the one before was lost; takes its place when the fleet knows it.
+/// Replacement for a lost signing key. It is moved into place once the coordinators have registered
+/// it.
 const SIGNING_NEXT_FILE: &str = "signing.next";
-/// What a person has to be told of keys, a word a line.
+/// Pending key notices, one per line.
 const NOTICES_FILE: &str = "notices";
-/// The recovery key that followed the one in the config.
+/// The successor of the configured recovery key.
 const RECOVERY_FILE: &str = "recovery-successor";
 const INSTANCE_FILE: &str = "instance";
 const LOCK_FILE: &str = "lock";
-/// Another one after each start of the machine.
+/// Changes at every boot.
 const BOOT_ID: &str = "/proc/sys/kernel/random/boot_id";
 const HINTS_DIRECTORY: &str = "cache/hints";
 const BUNDLES_DIRECTORY: &str = "cache/bundles";
 const SPOOL_DIRECTORY: &str = "spool";
 
-/// Why the agent's directory or a key file cannot be used.
+/// An error from using the agent's directory or a key file.
 #[derive(Debug, thiserror::Error)]
 pub enum HomeError {
-    /// There are keys already; they are never overwritten.
+    /// A key file already exists. Keys are never overwritten.
     #[error(
         "{} already exists and may be the only key to this cluster's backups: use another \
          directory, or move the file first",
         crate::shown::path(path)
     )]
     KeyExists {
-        /// The file that is in the way.
         path: PathBuf,
     },
-    /// A key file is not there.
     #[error(
         "the key file {} is missing: restore it from your copy; `strongroom agent init` creates \
          keys only for a new cluster",
         crate::shown::path(path)
     )]
     KeyMissing {
-        /// The file that should be there.
         path: PathBuf,
     },
-    /// A key file does not hold a key.
+    /// A key file does not contain a valid key.
     #[error("{}: {source}", crate::shown::path(path))]
     Key {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
         #[source]
         source: KeyFileError,
     },
-    /// Another agent works in this directory.
     #[error(
         "another agent is already running in {}: stop it, or give this agent its own state_dir",
         crate::shown::path(path)
     )]
     Locked {
-        /// The directory.
         path: PathBuf,
     },
-    /// Others could put their keys in the place of ours.
+    /// Other users could replace the keys.
     #[error(
         "the key directory {} is writable by other users: run chmod go-w on it, or use another directory",
         crate::shown::path(path)
     )]
     Shared {
-        /// The directory.
         path: PathBuf,
     },
-    /// The Secret that holds the store secret cannot be read or written.
+    /// The Secret that holds the cluster key cannot be read or written.
     #[error("cannot access the cluster key in Secret {name}: {source}")]
     StoreSecret {
-        /// Namespace and name.
+        /// Namespace and name of the Secret.
         name: String,
-        /// What the API server said.
         #[source]
         source: ApiFailure,
     },
-    /// The file system refused.
+    /// A file system operation failed.
     #[error("cannot {what} {}: {source}", crate::shown::path(path))]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// On which file or directory.
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
 }
 
 impl HomeError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -116,14 +108,14 @@ impl HomeError {
             Self::Locked { .. } => Code::Busy,
             Self::Shared { .. } => Code::PermissionDenied,
             Self::StoreSecret { source, .. } => source.code(),
-            // As for any other file that is not a key.
+            // Same code as for any other file that is not a key.
             Self::Io { source, .. } if input_file::is_too_large(source) => Code::Damaged,
             Self::Io { source, .. } => io_code(source),
         }
     }
 }
 
-/// The code of a local file's error.
+/// Returns the error code for a local I/O error.
 pub(crate) fn io_code(error: &std::io::Error) -> Code {
     match error.kind() {
         std::io::ErrorKind::StorageFull | std::io::ErrorKind::QuotaExceeded => Code::NoSpace,
@@ -132,23 +124,20 @@ pub(crate) fn io_code(error: &std::io::Error) -> Code {
     }
 }
 
-/// What [`init`] made.
+/// The keys that [`init`] created.
 #[derive(Debug, Clone)]
 pub struct InitReport {
-    /// Where the KEK is.
+    /// Path of the KEK.
     pub kek: PathBuf,
-    /// Where the signing key is.
+    /// Path of the signing key.
     pub signing_key: PathBuf,
-    /// Its public half, by which a cluster is registered.
+    /// The public signing key, with which the cluster is registered.
     pub signing_public: SigningPublicKey,
-    /// What people compare.
+    /// Fingerprint of the public key, for manual comparison.
     pub signing_fingerprint: KeyFingerprint,
 }
 
-/// Makes an agent's directory with a fresh KEK and signing key.
-///
-/// # Errors
-/// When either key already exists, or the directory cannot be written.
+/// Creates an agent's directory with a new KEK and signing key. Fails if either key already exists.
 pub fn init(directory: &Path, random: &dyn Random) -> Result<InitReport, HomeError> {
     make_directory(directory)?;
     let (kek, signing_key) = (directory.join(KEK_FILE), directory.join(SIGNING_FILE));
@@ -175,11 +164,12 @@ pub struct Home {
     lock: Lock,
 }
 
-/// A file that is locked for as long as this lives.
+/// A file lock that is released on drop.
 struct Lock(File);
 
 impl Drop for Lock {
-    /// To close it is not enough: a command that is just being started has a copy of every descriptor.
+    /// Unlocks explicitly. Closing is not enough, because a child process that is being spawned
+    /// holds a copy of every descriptor.
     fn drop(&mut self) {
         let _ = flock(&self.0, FlockOperation::Unlock);
     }
@@ -188,26 +178,24 @@ impl Drop for Lock {
 /// The signing key in use.
 struct Signing {
     key: Arc<SigningKey>,
-    /// Whether it was made because the one before is gone, and the fleet may not know it yet.
+    /// Whether the key replaces a lost one and may not be registered with the coordinators yet.
     is_new: bool,
 }
 
 impl Home {
-    /// Opens and locks a directory that [`init`] made. What a crash left in the spool is removed; a key
-    /// that is gone is made anew, and a person told of it with the next backup.
+    /// Opens and locks a directory created by [`init`]. Clears spool files left by a crash. A
+    /// missing key is replaced, and reported with the next backup.
     ///
-    /// # Errors
-    /// When no keys were ever made here, the signing key is damaged, another agent holds the lock, or
-    /// the directory cannot be written.
+    /// Fails if the directory never had keys, the signing key is damaged, or another agent holds
+    /// the lock.
     pub fn open(directory: &Path, random: &dyn Random) -> Result<Self, HomeError> {
         Self::open_with(directory, None, random)
     }
 
-    /// The same, the KEK in a Secret where one is given. Then it is asked of by blocking, which needs a runtime
-    /// with several threads.
+    /// Like [`Home::open`], but keeps the KEK in the Kubernetes Secret `secret`, if given.
     ///
-    /// # Errors
-    /// As [`Home::open`], and when the API server does not let the Secret be read and written.
+    /// Access to the Secret blocks, which requires a multi-threaded runtime. Fails if the Secret
+    /// cannot be read and written.
     pub fn open_with(
         directory: &Path,
         secret: Option<&SecretPlace>,
@@ -222,7 +210,8 @@ impl Home {
         let lock = take_lock(directory)?;
         let signing = match load_key(&signing_path, SigningKey::from_text) {
             Ok(key) => Signing { key: Arc::new(key), is_new: false },
-            // A damaged one is a person's to look at: it is not lost yet.
+            // Replace only a missing key. A damaged one may be recoverable, so a user must inspect
+            // it.
             Err(HomeError::KeyMissing { .. }) => {
                 let key = new_signing_key(directory, random)?;
                 Signing { key: Arc::new(key), is_new: true }
@@ -253,7 +242,7 @@ impl Home {
         })
     }
 
-    /// The cluster's KEK, as it stands in its place.
+    /// Returns the cluster's current KEK.
     #[must_use]
     pub fn kek(&self) -> Arc<Kek> {
         self.store_secret.current()
@@ -261,21 +250,21 @@ impl Home {
     pub(crate) const fn store_secret(&self) -> &StoreSecret {
         &self.store_secret
     }
-    /// Looks whether somebody lost or changed the KEK, and does what is to be done.
+    /// Checks whether the KEK was lost or changed, and handles the change.
     pub(crate) fn look_at_kek(&self, random: &dyn Random) -> Result<Option<Change>, HomeError> {
         let note = |change| add_notice(&self.directory, Notice::of(change));
         self.store_secret.look(random, note)
     }
-    /// The cluster's signing key.
+    /// Returns the cluster's signing key.
     #[must_use]
     pub fn signing_key(&self) -> Arc<SigningKey> {
         self.signing.read().unwrap_or_else(PoisonError::into_inner).key.clone()
     }
-    /// Whether the signing key was made because the one before is gone, and the fleet may not know it.
+    /// Returns whether the signing key replaces a lost one and may not be registered yet.
     pub(crate) fn signing_key_is_new(&self) -> bool {
         self.signing.read().unwrap_or_else(PoisonError::into_inner).is_new
     }
-    /// Keeps the signing key that the cluster had before, found in a key bundle.
+    /// Installs the cluster's previous signing key, recovered from a key bundle.
     pub(crate) fn keep_found_signing_key(&self, found: &SigningKey) -> Result<(), HomeError> {
         let path = self.directory.join(SIGNING_NEXT_FILE);
         if std::fs::symlink_metadata(&path).is_ok() {
@@ -285,7 +274,7 @@ impl Home {
         sync_directory(&self.directory)?;
         self.keep_signing_key()
     }
-    /// The fleet knows the new signing key: it takes its place.
+    /// Moves the new signing key into place after the coordinators have registered it.
     pub(crate) fn keep_signing_key(&self) -> Result<(), HomeError> {
         let (next, path) =
             (self.directory.join(SIGNING_NEXT_FILE), self.directory.join(SIGNING_FILE));
@@ -295,7 +284,7 @@ impl Home {
         *self.signing.write().unwrap_or_else(PoisonError::into_inner) = signing;
         Ok(())
     }
-    /// What a person has to be told of keys, and was not yet.
+    /// Returns the key notices that have not been reported yet.
     pub(crate) fn notices(&self) -> Vec<Notice> {
         let text = std::fs::read_to_string(self.directory.join(NOTICES_FILE)).unwrap_or_default();
         let mut notices: Vec<Notice> = text.lines().filter_map(Notice::from_word).collect();
@@ -303,19 +292,17 @@ impl Home {
         notices.dedup();
         notices
     }
-    /// Notes it before it is done, so that a crash keeps nobody from hearing of it.
+    /// Records a notice. Call this before making the change, so that a crash cannot lose the
+    /// notice.
     pub(crate) fn add_notice(&self, notice: Notice) -> Result<(), HomeError> {
         add_notice(&self.directory, notice)
     }
-    /// The fleet was told.
+    /// Clears the notices after they have been reported.
     pub(crate) fn clear_notices(&self) {
-        // Told once more, if it stays.
+        // If removal fails, the notices are reported again.
         let _ = std::fs::remove_file(self.directory.join(NOTICES_FILE));
     }
-    /// The recovery key to seal to: the configured one, or the one that was found to follow it.
-    ///
-    /// # Errors
-    /// When what was kept of it cannot be read.
+    /// Returns the recovery key to encrypt for: the configured one, or its recorded successor.
     pub fn pinned_recovery(&self, configured: RecoveryPublic) -> Result<RecoveryPublic, HomeError> {
         let path = self.directory.join(RECOVERY_FILE);
         let text = match std::fs::read_to_string(&path) {
@@ -324,13 +311,13 @@ impl Home {
             Err(error) => return Err(io("read", &path)(error)),
         };
         let followed = text.lines().next().unwrap_or_default().strip_prefix("# follows ");
-        // Of another configured key it says nothing.
+        // Ignore a successor that was recorded for a different configured key.
         if followed != Some(configured.fingerprint().to_string().as_str()) {
             return Ok(configured);
         }
         RecoveryPublic::from_text(&text).map_err(|source| HomeError::Key { path, source })
     }
-    /// Keeps the recovery key that follows the configured one.
+    /// Saves the successor of the configured recovery key.
     pub(crate) fn keep_recovery(
         &self,
         configured: &RecoveryPublic,
@@ -343,21 +330,19 @@ impl Home {
         write_new(&partial, text.as_bytes())?;
         move_durably(&partial, &path)
     }
-    /// This installation, which keeps its epoch through restarts.
+    /// Returns the ID of this installation, which keeps its epoch across restarts.
     #[must_use]
     pub const fn instance(&self) -> SessionId {
         self.instance
     }
-    /// This directory on this running machine. While its lock is held nobody else works here, so another
-    /// process of the same place has ended. A copy of the directory is another place, and so is this one
-    /// after the machine was started anew, or cloned and started.
+    /// Returns an ID for this directory during this boot of this machine.
     ///
-    /// # Errors
-    /// When the lock file cannot be looked at.
+    /// The lock is exclusive, so any other process with the same ID has exited. The ID differs for
+    /// a copy of the directory, after a reboot, and on a clone of the machine that was booted.
     pub fn place(&self) -> Result<SessionId, HomeError> {
         let path = self.directory.join(LOCK_FILE);
         let lock = self.lock.0.metadata().map_err(io("stat", &path))?;
-        // Where the system does not tell of its start, each process is a place of its own.
+        // Without a boot ID, each process gets its own location ID.
         let boot = boot_id().unwrap_or_else(|| std::process::id().to_be_bytes().to_vec());
         let (device, file) = (lock.dev().to_be_bytes(), lock.ino().to_be_bytes());
         let hash = Sha256::digest_parts(&[self.instance.as_bytes(), &device, &file, &boot]);
@@ -365,33 +350,33 @@ impl Home {
         place.copy_from_slice(&hash[..SessionId::LEN]);
         Ok(SessionId::from_bytes(place))
     }
-    /// Where the stat hints are (sled).
+    /// Returns the path of the version cache (sled).
     #[must_use]
     pub fn hints(&self) -> PathBuf {
         self.directory.join(HINTS_DIRECTORY)
     }
-    /// Where the newest acknowledged point is noted.
+    /// Returns the path of the file that records the newest acknowledged backup.
     #[must_use]
     pub fn heads(&self) -> PathBuf {
         self.directory.join("head.json")
     }
-    /// Where sealed manifests and key bundles of the head are kept, so as not to fetch them.
+    /// Returns the directory that caches the newest backup's encrypted manifests and key bundles.
     #[must_use]
     pub fn bundles(&self) -> PathBuf {
         self.directory.join(BUNDLES_DIRECTORY)
     }
-    /// The kept copy of a sealed bundle.
+    /// Returns the path of a cached bundle.
     #[must_use]
     pub fn bundle(&self, id: BundleId) -> PathBuf {
         self.bundles().join(id.to_string())
     }
-    /// Which items the last backup could not take as they should be, a line each; for this
-    /// machine's owner only, since paths are plaintext (invariant K1).
+    /// Returns the path of the list of items that the last backup could not back up correctly, one
+    /// per line. The list stays on this machine, because paths are plaintext (invariant K1).
     #[must_use]
     pub fn skipped(&self) -> PathBuf {
         self.directory.join("skipped.txt")
     }
-    /// Forgets the list of the backup before.
+    /// Deletes the previous backup's list of skipped items.
     pub(crate) fn clear_skipped(&self) -> Result<(), HomeError> {
         let path = self.skipped();
         match std::fs::remove_file(&path) {
@@ -401,7 +386,7 @@ impl Home {
             Ok(()) | Err(_) => Ok(()),
         }
     }
-    /// Adds to the list.
+    /// Appends to the list of skipped items.
     pub(crate) fn add_skipped(&self, lines: &str) -> Result<(), HomeError> {
         let path = self.skipped();
         OpenOptions::new()
@@ -412,18 +397,15 @@ impl Home {
             .and_then(|mut file| file.write_all(lines.as_bytes()))
             .map_err(io("write", &path))
     }
-    /// A file of the spool.
+    /// Returns the path of a spool file.
     #[must_use]
     pub fn spool(&self, name: &str) -> PathBuf {
         self.directory.join(SPOOL_DIRECTORY).join(name)
     }
 }
 
-/// The public half of the signing key in a directory; of one that was made because the one before was
-/// lost, while the fleet may not know it. Takes no lock.
-///
-/// # Errors
-/// When there is none, or it is damaged.
+/// Returns the public signing key in a directory, or that of its pending replacement if it was
+/// lost. Takes no lock.
 pub fn signing_public(directory: &Path) -> Result<SigningPublicKey, HomeError> {
     let path = directory.join(SIGNING_FILE);
     match load_key(&path, SigningKey::from_text) {
@@ -437,25 +419,16 @@ pub fn signing_public(directory: &Path) -> Result<SigningPublicKey, HomeError> {
 }
 
 /// Reads a KEK file.
-///
-/// # Errors
-/// When it is missing, short, damaged or another key.
 pub fn load_kek(path: &Path) -> Result<Kek, HomeError> {
     load_key(path, Kek::from_text)
 }
 
 /// Reads `recovery.key`.
-///
-/// # Errors
-/// When it is missing, short, damaged or another key.
 pub fn load_recovery_secret(path: &Path) -> Result<RecoverySecret, HomeError> {
     load_key(path, RecoverySecret::from_text)
 }
 
 /// Reads `recovery.pub`.
-///
-/// # Errors
-/// When it is missing, short, damaged or another key.
 pub fn load_recovery_public(path: &Path) -> Result<RecoveryPublic, HomeError> {
     load_key(path, RecoveryPublic::from_text)
 }
@@ -479,7 +452,7 @@ fn load_key<K>(
 ) -> Result<K, HomeError> {
     let bytes = match InputLimit::CREDENTIAL.read(path) {
         Ok(bytes) => bytes,
-        // A link that leads nowhere is no missing key: what it leads to may be mounted later.
+        // A dangling symlink is not a missing key, because its target may be mounted later.
         Err(error)
             if error.kind() == std::io::ErrorKind::NotFound && path.symlink_metadata().is_err() =>
         {
@@ -487,7 +460,7 @@ fn load_key<K>(
         }
         Err(error) => return Err(io("read the key file", path)(error)),
     };
-    // What is not text is no key file; the parser says which part is wrong.
+    // Pass a placeholder for binary content, so that the parser reports the error.
     let text = Zeroizing::new(file_text(&bytes).unwrap_or_else(|| "?".to_owned()));
     parse(&text).map_err(|source| HomeError::Key { path: path.to_owned(), source })
 }
@@ -510,7 +483,7 @@ fn take_lock(directory: &Path) -> Result<Lock, HomeError> {
 
 fn instance_id(directory: &Path, random: &dyn Random) -> Result<SessionId, HomeError> {
     let path = directory.join(INSTANCE_FILE);
-    // A damaged one costs only an epoch: a new one is drawn.
+    // A damaged ID is replaced, which costs only a new epoch.
     if let Some(id) = std::fs::read_to_string(&path).ok().and_then(|t| t.trim().parse().ok()) {
         return Ok(id);
     }
@@ -519,8 +492,8 @@ fn instance_id(directory: &Path, random: &dyn Random) -> Result<SessionId, HomeE
     Ok(id)
 }
 
-/// Makes a directory that only this program uses, and takes back what others may do there: Kubernetes lets the
-/// group of a pod write to all that is on its volume, at each start.
+/// Creates a directory that only the agent uses, and resets its mode if others can write to it.
+/// Kubernetes makes a whole volume writable by the pod's group at every start.
 fn make_own_directory(path: &Path) -> Result<(), HomeError> {
     match make_directory(path) {
         Err(HomeError::Shared { .. }) => {
@@ -531,8 +504,8 @@ fn make_own_directory(path: &Path) -> Result<(), HomeError> {
     }
 }
 
-/// Makes a directory that its owner alone may use. One that is there stays as it is: it may be a
-/// person's, and is refused if others may write into it.
+/// Creates a directory with owner-only access. An existing one may belong to a user, so its mode is
+/// left unchanged, and it is rejected if others can write to it.
 pub(crate) fn make_directory(path: &Path) -> Result<(), HomeError> {
     DirBuilder::new()
         .recursive(true)
@@ -543,22 +516,22 @@ pub(crate) fn make_directory(path: &Path) -> Result<(), HomeError> {
     if mode & 0o022 == 0 { Ok(()) } else { Err(HomeError::Shared { path: path.to_owned() }) }
 }
 
-/// Writes a file that must not exist yet, readable to its owner only, and syncs it.
+/// Writes and syncs a new file with owner-only access. Fails if it exists.
 pub(crate) fn write_new(path: &Path, bytes: &[u8]) -> Result<(), HomeError> {
     let mut file = create_private(path)?;
     file.write_all(bytes).and_then(|()| file.sync_all()).map_err(io("write", path))
 }
 
-/// Writes a file, whole or not at all, in the place of the one before.
+/// Replaces a file atomically.
 pub(crate) fn replace(path: &Path, bytes: &[u8]) -> Result<(), HomeError> {
     let partial = path.with_extension("partial");
-    // Left by a crash between these lines.
+    // A crash may have left a partial file.
     let _ = std::fs::remove_file(&partial);
     write_new(&partial, bytes)?;
     move_durably(&partial, path)
 }
 
-/// Creates a file that must not exist yet, readable to its owner only.
+/// Creates a new file with owner-only access. Fails if it exists.
 pub(crate) fn create_private(path: &Path) -> Result<File, HomeError> {
     OpenOptions::new()
         .write(true)
@@ -569,7 +542,7 @@ pub(crate) fn create_private(path: &Path) -> Result<File, HomeError> {
         .map_err(io("create", path))
 }
 
-/// Renames a synced file, and syncs the directory.
+/// Renames a synced file and syncs its directory.
 pub(crate) fn move_durably(from: &Path, to: &Path) -> Result<(), HomeError> {
     std::fs::rename(from, to).map_err(io("write", to))?;
     match to.parent() {
@@ -578,12 +551,12 @@ pub(crate) fn move_durably(from: &Path, to: &Path) -> Result<(), HomeError> {
     }
 }
 
-/// The key that was made when the one before was lost: that of an earlier start, or a fresh one.
+/// Returns the replacement for a lost signing key: one generated at an earlier start, or a new one.
 fn new_signing_key(directory: &Path, random: &dyn Random) -> Result<SigningKey, HomeError> {
     let path = directory.join(SIGNING_NEXT_FILE);
     match load_key(&path, SigningKey::from_text) {
         Err(HomeError::KeyMissing { .. }) => {}
-        // Cut by a crash, before the fleet could know it.
+        // The file was truncated by a crash before the key could be registered.
         Err(HomeError::Key { source, .. }) if source.code() != Code::UnsupportedVersion => {
             std::fs::remove_file(&path).map_err(io("remove", &path))?;
         }

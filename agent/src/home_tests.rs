@@ -95,7 +95,7 @@ fn home_makes_a_lost_or_cut_store_secret_anew_and_notes_it() {
     assert_eq!(home.notices(), [Notice::Created]);
     drop(home);
     assert_eq!(open().unwrap().notices(), [Notice::Created], "until somebody was told");
-    // A link to a place that is mounted later.
+    // A symlink whose target is mounted later.
     let there = std::fs::read(&report.kek).unwrap();
     std::fs::remove_file(&report.kek).unwrap();
     std::os::unix::fs::symlink("not/mounted/yet", &report.kek).unwrap();
@@ -103,7 +103,8 @@ fn home_makes_a_lost_or_cut_store_secret_anew_and_notes_it() {
     assert!(std::fs::symlink_metadata(&report.kek).unwrap().is_symlink());
     std::fs::remove_file(&report.kek).unwrap();
     std::fs::write(&report.kek, there).unwrap();
-    // Another key was put there by mistake: nothing is lost yet, so nothing is made.
+    // A key of the wrong type was put there by mistake. Nothing is lost yet, so no key is
+    // generated.
     let signing = std::fs::read(&report.signing_key).unwrap();
     std::fs::write(&report.kek, &signing).unwrap();
     assert_eq!(code_of(open()), Code::WrongKey);

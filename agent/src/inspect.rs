@@ -1,5 +1,5 @@
-//! Looking at recovery points without restoring them: are all bundles whole and signed, what is
-//! in a point, what changed from one to another.
+//! Inspects backups without restoring them: verifies the integrity and signatures of their bundles,
+//! lists their items, and compares two backups.
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -22,41 +22,39 @@ use crate::opened::{OpenedPoint, PointError, opening};
 use crate::point_store::{ChannelReader, SharedStore, coalesce, pump};
 use crate::progress::{Phase, Progress, ProgressEvent};
 
-/// Chunks between the store and the verifier: some 4 MiB.
+/// Number of chunks buffered between the store and the verifier: about 4 MiB.
 const CHUNKS_MAX: usize = 4;
 
-/// One bundle that is whole.
+/// A bundle that passed verification.
 #[derive(Debug, Clone, Serialize)]
 pub struct VerifiedBundle {
-    /// Its id: the hash of what was read.
+    /// Bundle ID, which is the hash of the bytes read.
     pub id: BundleId,
-    /// config, key, manifest or wraps.
+    /// `config`, `key`, `manifest` or `wraps`.
     pub kind: &'static str,
     /// Length in bytes.
     pub bytes: u64,
 }
 
-/// What was found of a point whose bundles are all whole.
+/// The verification result for a backup whose bundles are all intact.
 #[derive(Debug, Clone, Serialize)]
 pub struct VerifyReport {
-    /// Every bundle that the point needs.
+    /// Every bundle that the backup needs.
     pub bundles: Vec<VerifiedBundle>,
-    /// Who signed them.
+    /// Fingerprint of the key that signed the bundles.
     pub signer: KeyFingerprint,
-    /// Whether that is the pinned key. `false`: compare the fingerprint with what was written
-    /// down when the cluster was registered.
+    /// Whether that is the pinned key. If not, compare the fingerprint with the one recorded when
+    /// the cluster was registered.
     pub origin_proven: bool,
-    /// Whether it is known not to be older than what was seen; `None` when not the newest was
-    /// asked for, or no key was given.
+    /// Whether the backup is verified to be no older than the newest one seen. `None` if the
+    /// request was not for the newest backup, or no key was given.
     pub freshness_proven: Option<bool>,
-    /// Blobs and secrets that were opened; 0 without a key.
+    /// Number of blobs and secrets decrypted. 0 without a key.
     pub blobs_opened: u64,
 }
 
-/// Reads every bundle of a point and checks hash, signature, fleet and cluster. Needs no key.
-///
-/// # Errors
-/// The first bundle that is missing or not what it should be.
+/// Reads every bundle of a backup and checks its hash, signature, fleet and cluster. Needs no key,
+/// and fails at the first missing or invalid bundle.
 pub async fn verify_sealed(
     store: &SharedStore,
     heads: &KnownHeads,
@@ -113,11 +111,8 @@ pub async fn verify_sealed(
     })
 }
 
-/// Opens every blob and secret of a point whose bundles were verified, and adds what the key
-/// proves to the report.
-///
-/// # Errors
-/// The first blob that does not open.
+/// Decrypts every blob and secret of a backup whose bundles were verified, and adds the results to
+/// the report. Fails at the first blob that cannot be decrypted.
 pub async fn verify_opened(
     point: &OpenedPoint,
     report: &mut VerifyReport,
@@ -133,7 +128,7 @@ pub async fn verify_opened(
         } else if let Some((bundle, blob)) = piece.config_blob()
             && seen.insert((bundle, blob.offset))
         {
-            // Nothing else keeps it, and no export has it.
+            // The backup must list the bundle. Otherwise nothing retains it, and exports omit it.
             point.info().bundle(bundle)?;
             wanted.push((bundle, blob, u64::from(blob.plain_len)));
         }
@@ -158,7 +153,7 @@ pub async fn verify_opened(
     Ok(())
 }
 
-/// The point's own files must be among its bundles, each of its kind.
+/// Checks that the backup's manifests and key files are among its bundles and have the right kinds.
 fn check_parts(store: &SharedStore, bundles: &[VerifiedBundle]) -> Result<(), PointError> {
     let info = store.point();
     let parts = [
@@ -186,36 +181,34 @@ fn kind_word(kind: &str) -> &'static str {
     }
 }
 
-/// One item of a point, for people and JSON.
+/// One item of a backup, for display and JSON output.
 #[derive(Debug, Clone, Serialize)]
 pub struct ShownItem {
-    /// Label of the source.
+    /// Name of the source.
     pub source: String,
-    /// Path within the source, with what is not UTF-8 replaced.
+    /// Path within the source, with invalid UTF-8 replaced.
     pub path: String,
-    /// file, directory, symlink, object, record or other.
+    /// `file`, `directory`, `symlink`, `object`, `record` or `other`.
     pub kind: &'static str,
-    /// Bytes of content.
+    /// Content size in bytes.
     pub size: u64,
     /// Permission bits.
     pub mode: u32,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
-    /// Last change, milliseconds since the Unix epoch.
+    /// Modification time in Unix milliseconds.
     pub modified_ms: i64,
-    /// Where a symbolic link leads.
+    /// Target of a symbolic link.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub link_target: Option<String>,
-    /// What a record says of itself, as the versions of a secret.
+    /// A record's summary, such as the versions of a secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub about: Option<String>,
     /// Whether its content is in the key bundle.
     pub secret: bool,
 }
 
-/// What people call a kind of item.
+/// Returns the display name of an item kind.
 #[must_use]
 pub const fn word_of(kind: ItemKind) -> &'static str {
     match kind {
@@ -254,46 +247,44 @@ impl ShownItem {
     }
 }
 
-/// All items of a point, by source and path.
+/// Returns all items of a backup, sorted by source and path.
 #[must_use]
 pub fn show(point: &OpenedPoint) -> Vec<ShownItem> {
     point.manifest().items.iter().map(ShownItem::of).collect()
 }
 
-/// An item that two points hold differently.
+/// An item that differs between two backups.
 #[derive(Debug, Clone, Serialize)]
 pub struct ChangedItem {
-    /// As it was.
     pub old: ShownItem,
-    /// As it is.
     pub new: ShownItem,
-    /// Whether bytes or link target differ, or may.
+    /// Whether the content or link target differs, or may differ.
     pub content: bool,
-    /// Whether mode, owner, time, links or extended attributes differ; times do not count between clusters.
+    /// Whether the mode, owner, time, links or extended attributes differ. Times are ignored
+    /// between clusters.
     pub metadata: bool,
-    /// Whether it is known if the contents differ.
+    /// Whether the contents could be compared.
     pub compared: bool,
-    /// What differs.
+    /// The rendered difference.
     #[serde(flatten)]
     pub told: Told,
 }
 
-/// What is different between two points.
+/// The differences between two backups.
 #[derive(Debug, Clone, Serialize)]
 pub struct PointDiff {
-    /// Only in the newer.
+    /// Items only in the newer backup.
     pub added: Vec<ShownItem>,
-    /// Only in the older.
+    /// Items only in the older backup.
     pub removed: Vec<ShownItem>,
-    /// In both, and different.
+    /// Items that are in both and differ.
     pub changed: Vec<ChangedItem>,
 }
 
-/// Compares what two points have of some items. Of two clusters, or across a loss of keys, that takes the contents of
-/// all items whose sizes are equal. Where each of two clusters has one source, their names do not count.
+/// Compares the selected items of two backups.
 ///
-/// # Errors
-/// When contents cannot be fetched.
+/// Between two clusters, or across a key loss, this fetches the contents of all items with equal
+/// sizes. If two clusters have one source each, the source names are ignored.
 pub async fn diff(
     points: [&OpenedPoint; 2],
     wanted: &Wanted,

@@ -1,6 +1,8 @@
-//! What a person has to be told of a cluster's keys: noted beside them before anything is changed, and
-//! raised as findings when the agent connects or with the next backup. They stand until somebody clears them: what they ask for
-//! is done elsewhere.
+//! Notices about changes to a cluster's keys.
+//!
+//! A notice is saved next to the keys before the change is made, and raised as a finding when the
+//! agent connects or with the next backup. It stays open until a user clears it, because the
+//! required action happens outside strongroom.
 
 use proto::v1;
 use proto_types::FindingKind;
@@ -12,18 +14,18 @@ use crate::finding_kinds::{
 use crate::findings;
 use crate::store_secret::Change;
 
-/// Something to tell.
+/// A key event that must be reported.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Notice {
-    /// The store secret was not there.
+    /// The cluster key was missing.
     Created,
-    /// The store secret was no KEK.
+    /// The cluster key file did not contain a valid KEK.
     Replaced,
-    /// Somebody put another store secret there.
+    /// The cluster key was replaced outside the agent.
     ByHand,
-    /// The KEK that opens the newest point is unknown.
+    /// The KEK of the newest backup is unknown.
     LineageBegun,
-    /// The signing key was lost, and found in a key bundle.
+    /// The signing key was lost and was recovered from a key bundle.
     SigningKeyFound,
 }
 
@@ -54,7 +56,7 @@ impl Notice {
         }
     }
 
-    /// How it is noted: by the finding's kind.
+    /// Returns the stored form of the notice, which is its finding kind.
     pub(crate) const fn word(self) -> &'static str {
         self.kind().name
     }

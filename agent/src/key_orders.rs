@@ -1,5 +1,5 @@
-//! What operators want of the keys, and a store secret that somebody lost or changed, between backups: it does
-//! not wait for the next one.
+//! Polls between backups for key rotation requests and for a lost or changed cluster key, so that
+//! they do not wait for the next backup.
 
 use std::time::Duration;
 
@@ -8,8 +8,8 @@ use proto_types::Code;
 use crate::backup::BackupError;
 use crate::local::Local;
 
-/// Looks every so often, and backs up where there is something to do; zero: only other backups look. Returns only
-/// what the agent may not go on after.
+/// Polls at the interval `every`, and runs a backup if a key change is pending. Zero disables
+/// polling, which leaves the check to other backups. Returns only on a fatal error.
 pub(crate) async fn keep(service: &Local, every: Duration) -> BackupError {
     if every.is_zero() {
         return std::future::pending().await;

@@ -21,19 +21,19 @@ pub struct SelectorError {
 pub struct LabelSelector(Vec<LabelTerm>);
 
 impl LabelSelector {
-    /// Whether it has no requirements.
+    /// Returns whether the selector has no requirements.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
-    /// The requirements, as the gRPC API takes them.
+    /// Returns the requirements in the form that the gRPC API takes.
     #[must_use]
     pub fn terms(&self) -> &[LabelTerm] {
         &self.0
     }
 
-    /// Whether the labels that `value_of` looks up meet every requirement.
+    /// Returns whether the labels that `value_of` looks up meet every requirement.
     pub fn matches<'l>(&self, value_of: impl Fn(&str) -> Option<&'l String>) -> bool {
         self.0.iter().all(|term| {
             let fits = |value| term.values.is_empty() || term.values.contains(value);

@@ -1,6 +1,8 @@
-//! The agent of one workload cluster, and the way back: sources, keys on the cluster, backup,
-//! restore, export and the checks of a point. Knows the protocol and the sealed format; never a
-//! coordinator's insides (invariant L1).
+//! The backup agent of one cluster, and the restore logic: sources, cluster keys, backup, restore,
+//! export and backup verification.
+//!
+//! This crate depends on the protocol and the encrypted bundle format, but never on coordinator
+//! internals (invariant L1).
 
 pub mod archives;
 mod attendance;

@@ -1,5 +1,8 @@
-//! The agent's own socket on its machine: `backup now` with its progress, and what the agent is
-//! doing. Open to the user that runs the agent and to nobody else; one backup at a time, and one who asks.
+//! The agent's local gRPC service on a Unix socket, which serves `backup now` with progress, and
+//! the agent's status.
+//!
+//! Only the user that runs the agent can connect. One backup runs at a time, and only one on-demand
+//! request is accepted at a time.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -27,39 +30,40 @@ use crate::own_disk::OwnDisk;
 use crate::progress::{NoProgress, Phase, Progress, ProgressEvent};
 use crate::waits::Waits;
 
-/// Events between a backup and a listener that may be slow; what does not fit is dropped, for
-/// progress is information only. The last message has a place of its own.
+/// Number of progress events buffered for a slow client. Excess events are dropped, because
+/// progress is only informational. The final message uses a separate channel.
 const EVENTS_MAX: usize = 16;
-/// Progress is told at most so often.
+/// Minimum interval between progress events.
 const EVENT_INTERVAL_MILLIS: u64 = 50;
 
-/// So long whoever asks for a backup waits while the agent asks the fleet something; opening a session with a fleet
-/// that hardly answers takes longer.
+/// How long an on-demand backup waits while the engine is busy with a coordinator call. Opening a
+/// session with barely responsive coordinators takes longer.
 const ENGINE_PATIENCE: Duration = Duration::from_secs(30);
 const ENGINE_PAUSE: Duration = Duration::from_millis(20);
 
-/// Whoever waits for a backup that does not get on for so long hears why.
+/// Time without progress after which the client receives the reason for the delay.
 const TROUBLE_LOOK: Duration = Duration::from_secs(1);
 
-/// What lasts shorter is tried again before anybody has to know.
+/// How long backups must keep failing before a finding is raised. Shorter failures are only
+/// retried.
 const FAILING_MILLIS: u64 = 5 * 60_000;
 
-/// Of a fleet that does not answer.
+/// Error codes that indicate unreachable coordinators.
 const PASSING: [Code; 2] = [Code::Unavailable, Code::DeadlineExceeded];
 
-/// What the agent is doing, for whoever asks.
+/// The agent's current status.
 #[derive(Default)]
 struct State {
     engine: EngineStatus,
     last_error: String,
     busy: bool,
-    /// Whether somebody asked for a backup, which runs or waits for one that nobody asked for.
+    /// Whether an on-demand backup is running or waiting for an automatic one.
     is_asked: bool,
-    /// Why backups fail, and when the first and the last one did.
+    /// Error code of the failing backups, and the times of the first and the last failure.
     failing: Option<(Code, u64, u64)>,
 }
 
-/// Whoever asked for a backup, until that ends.
+/// Guard that marks an on-demand backup as active until it is dropped.
 struct Asked(Arc<Mutex<State>>);
 
 impl Drop for Asked {
@@ -68,21 +72,21 @@ impl Drop for Asked {
     }
 }
 
-/// The service and the one engine behind it.
+/// The local service and its backup engine.
 #[derive(Clone)]
 pub(crate) struct Local {
     cluster: String,
     env: Env,
     engine: Arc<tokio::sync::Mutex<Engine>>,
-    /// Of the engine, which is not to be had while it waits.
+    /// The engine's client, which must be usable while the engine is locked.
     client: Arc<FleetClient>,
     attendance: Attendance,
     failures: Waits,
     disk: Arc<OwnDisk>,
     status: Arc<Mutex<State>>,
-    /// Ends running backups and streams.
+    /// Cancels running backups and streams.
     stop: CancellationToken,
-    /// Errors after which the agent must not go on.
+    /// Receives errors that must stop the agent.
     fatal: mpsc::Sender<BackupError>,
 }
 
@@ -109,7 +113,7 @@ impl Local {
         }
     }
 
-    /// Opens the session with the fleet. An error that may pass is for the caller to try again.
+    /// Opens the session with the coordinators. The caller retries transient errors.
     pub(crate) async fn ensure_session(&self) -> Result<(), BackupError> {
         let result = match self.attendance.require().await {
             Ok(()) => {
@@ -126,55 +130,57 @@ impl Local {
         result
     }
 
-    /// Backs up what changed in followed clusters.
+    /// Backs up the changes in watched sources.
     pub(crate) async fn back_up_changes(&self) -> Result<v1::Point, BackupError> {
         let request = BackupRequest { changes_only: true, ..BackupRequest::default() };
         let mut engine = self.engine.lock().await;
         self.back_up(&mut engine, request, Arc::new(NoProgress)).await
     }
 
-    /// Backs up everything, whatever watches told.
+    /// Backs up all sources, regardless of the changes that watches reported.
     pub(crate) async fn back_up_all(&self) -> Result<v1::Point, BackupError> {
         let request = BackupRequest::default();
         let mut engine = self.engine.lock().await;
         self.back_up(&mut engine, request, Arc::new(NoProgress)).await
     }
 
-    /// Asks what is wanted of the keys: whether a backup has something to do about it.
+    /// Polls for key change requests, and returns whether a backup is needed to apply one.
     pub(crate) async fn hear_of_keys(&self) -> Result<bool, BackupError> {
         self.engine.lock().await.hear_of_keys().await
     }
 
-    /// The cluster's id, once the fleet has told it.
+    /// Returns the cluster ID, once the coordinators have provided it.
     pub(crate) fn cluster(&self) -> Option<ClusterId> {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).engine.cluster
     }
 
-    /// Whether the newest point knows nothing of some source as the config has it, or there is no point.
+    /// Returns whether there is no backup, or the newest one lacks a source as it is now
+    /// configured.
     pub(crate) fn lacks_a_source(&self) -> bool {
         self.status.lock().unwrap_or_else(PoisonError::into_inner).engine.lacks_a_source
     }
 
-    /// Why no backup succeeds, where that is so for long.
+    /// Returns the error code if backups have been failing for a long time.
     pub(crate) fn failing(&self) -> Option<Code> {
         let state = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         let (code, first, last) = state.failing?;
         (last.saturating_sub(first) >= FAILING_MILLIS).then_some(code)
     }
 
-    /// The disk that backups are sealed on.
+    /// Returns the monitor of the disk on which backups are encrypted.
     pub(crate) fn disk(&self) -> &OwnDisk {
         &self.disk
     }
 
-    /// Whether a backup that fails now is to be told.
+    /// Returns whether a failure now would be reported as persistent.
     fn fails_long(&self) -> bool {
         let now = self.env.clock.elapsed_millis();
         let state = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         state.failing.is_some_and(|(_, first, _)| now.saturating_sub(first) >= FAILING_MILLIS)
     }
 
-    /// What a restore by the agent itself needs; `None` before the first point, and where another agent acts.
+    /// Returns the credentials for an automatic restore, or `None` before the first backup or while
+    /// another instance is active.
     pub(crate) async fn access(&self) -> Option<Access> {
         if self.attendance.is_held() {
             return None;
@@ -190,22 +196,22 @@ impl Local {
         self.engine.lock().await.tell(raise, clear).await
     }
 
-    /// The findings that stand of its cluster, without their words.
+    /// Returns the cluster's open findings, without their messages.
     pub(crate) async fn standing(&self) -> Result<Vec<v1::Finding>, ApiError> {
         Ok(self.engine.lock().await.standing().await?.unwrap_or_default())
     }
 
-    /// Holds a point of its cluster; also while a backup runs.
+    /// Places a hold on one of the cluster's backups. Works while a backup is running.
     pub(crate) async fn hold(&self, point: Sequence, until: LogTime) -> Result<(), ApiError> {
         crate::point_store::hold(&self.client, &self.cluster, point, until).await
     }
 
-    /// Ends the engine well, once its backup has ended.
+    /// Shuts the engine down gracefully, after any running backup has ended.
     pub(crate) async fn close(&self) {
         self.engine.lock().await.close().await;
     }
 
-    /// The place of the one who asks for a backup; the next one is told to come again.
+    /// Reserves the single slot for an on-demand backup, or returns a busy error.
     fn admit(&self) -> Result<Asked, ApiError> {
         let mut status = self.status.lock().unwrap_or_else(PoisonError::into_inner);
         if status.is_asked {
@@ -216,13 +222,16 @@ impl Local {
         Ok(Asked(self.status.clone()))
     }
 
-    /// The engine for a backup that somebody asked for. One that the agent makes by itself is waited for, however
-    /// long it takes: it may have passed by what is there now. What the agent asks the fleet now and then is, too.
+    /// Acquires the engine for an on-demand backup.
+    ///
+    /// Waits for a running automatic backup however long it takes, because that backup may have
+    /// missed recent changes. Also waits for the agent's occasional coordinator calls.
     async fn free_engine(
         &self,
         progress: &dyn Progress,
     ) -> Result<OwnedMutexGuard<Engine>, ApiError> {
-        // In the row of those who want it: changes that follow each other would take it each time.
+        // Stay queued for the lock. Otherwise back-to-back change-triggered backups would starve
+        // this one.
         let mut engine = std::pin::pin!(self.engine.clone().lock_owned());
         let mut begun = Instant::now();
         loop {
@@ -252,7 +261,7 @@ impl Local {
         change(&mut self.status.lock().unwrap_or_else(PoisonError::into_inner));
     }
 
-    /// One backup, to its end or to the end of the agent.
+    /// Runs one backup until it finishes or the agent stops.
     async fn back_up(
         &self,
         engine: &mut Engine,
@@ -272,7 +281,7 @@ impl Local {
         let took_ms = self.env.clock.elapsed_millis().saturating_sub(began);
         self.disk.note(&result);
         let is_fleet_away = match &result {
-            // It may answer, and not be able to keep anything.
+            // The coordinators may be reachable but unable to store anything.
             Err(error) if PASSING.contains(&error.code()) && self.fails_long() => {
                 engine.hear_of_keys().await.is_err()
             }
@@ -284,7 +293,8 @@ impl Local {
             status.last_error = result.as_ref().err().map(ToString::to_string).unwrap_or_default();
             let now = self.env.clock.elapsed_millis();
             status.failing = match &result {
-                // Sources that are out of reach are told otherwise, and a fleet that is hears nothing.
+                // Unreachable sources have their own finding, and unreachable coordinators cannot
+                // receive one.
                 Ok(_)
                 | Err(BackupError::Sources(_) | BackupError::Interrupted | BackupError::Held(_)) => {
                     None
@@ -324,7 +334,7 @@ impl LocalAgent for Local {
         let progress =
             Arc::new(Teller { events, env: self.env.clone(), told: Mutex::new((0, Phase::Done)) });
         let local = self.clone();
-        // A task of its own: a backup goes on when whoever asked for it has gone.
+        // Use a separate task, so that the backup continues if the client disconnects.
         let backup: BoxFuture<'static, ()> = Box::pin(async move {
             let mut engine = match local.free_engine(&*progress).await {
                 Ok(engine) => engine,
@@ -336,7 +346,8 @@ impl LocalAgent for Local {
             let result = local.back_up(&mut engine, request, progress).await;
             let EngineStatus { incomplete, read_failures, is_unconfirmed, .. } = engine.status();
             let incomplete = [vec![incomplete], read_failures].concat().join("; ");
-            // Who hears of the end may ask again at once.
+            // Release these first, so that the client can request another backup as soon as it gets
+            // the result.
             drop((engine, asked));
             let message = match &result {
                 Ok(point) => Ok(v1::BackupProgress {
@@ -354,10 +365,11 @@ impl LocalAgent for Local {
             if let Err(error) = result
                 && error.code() == Code::StaleEpoch
             {
-                // The agent ends for the first one; there is room for no other.
+                // The agent exits on the first fatal error, so the channel has no capacity for
+                // more.
                 let _ = local.fatal.try_send(error);
             }
-            // Whoever asked may have gone.
+            // The client may have disconnected.
             let _ = last.send(message);
         });
         self.env.spawn.task("backup", backup);
@@ -390,24 +402,24 @@ impl LocalAgent for Local {
     }
 }
 
-/// What whoever asked for a backup hears of it: how far it is, and what it waits for.
+/// The progress stream of an on-demand backup, including the reason for any delay.
 struct Events {
     listener: mpsc::Receiver<v1::BackupProgress>,
     client: Arc<FleetClient>,
     last: Option<v1::BackupProgress>,
-    /// The trouble that was told.
+    /// The coordinator error last sent to the client.
     told: Option<(Code, String)>,
 }
 
 impl Events {
-    /// `None` when the backup is over.
+    /// Returns the next event, or `None` when the backup has ended.
     async fn next(&mut self) -> Option<v1::BackupProgress> {
         loop {
             let event = tokio::time::timeout(TROUBLE_LOOK, self.listener.recv()).await;
             let trouble = self.client.trouble();
             let is_told = trouble.as_ref().map(ApiError::code) == self.told.as_ref().map(|t| t.0);
             if !is_told {
-                // Of something that passes in a moment nobody has to hear.
+                // Do not report momentary errors.
                 let is_news = event.is_err() || trouble.is_none();
                 self.told = trouble.filter(|_| is_news).map(|why| (why.code(), why.to_string()));
             }
@@ -433,7 +445,7 @@ impl Events {
     }
 }
 
-/// Passes progress on, not too often.
+/// Forwards progress events with rate limiting.
 struct Teller {
     events: mpsc::Sender<v1::BackupProgress>,
     env: Env,
@@ -455,7 +467,7 @@ impl Progress for Teller {
             }
             *told = (now, event.phase);
         }
-        // A slow listener misses some.
+        // A slow client misses some events.
         let _ = self.events.try_send(v1::BackupProgress {
             phase: event.phase.as_str().to_owned(),
             items: event.items,
@@ -467,7 +479,7 @@ impl Progress for Teller {
     }
 }
 
-/// Why there is no local socket.
+/// An error from creating the local socket.
 #[derive(Debug, thiserror::Error)]
 #[error(
     "cannot listen on the local socket {}: {source}; to use another path, set `socket = \
@@ -475,14 +487,12 @@ impl Progress for Teller {
     crate::shown::path(path)
 )]
 pub struct SocketError {
-    /// The socket.
     pub path: PathBuf,
-    /// What the system said.
     pub source: std::io::Error,
 }
 
-/// Listens on a Unix socket that only this user can open. What a crash left there is replaced:
-/// the agent's directory is locked, so nobody else listens.
+/// Listens on a Unix socket that only this user can open. Replaces a socket left by a crash, which
+/// is safe because the agent's directory is locked.
 pub(crate) fn listen(path: &Path) -> Result<UnixListener, SocketError> {
     let error = |source| SocketError { path: path.to_owned(), source };
     let mut fresh = path.to_owned().into_os_string();
@@ -493,7 +503,7 @@ pub(crate) fn listen(path: &Path) -> Result<UnixListener, SocketError> {
     {
         return Err(error(source));
     }
-    // Made under another name, so that nobody can open it before its mode is set.
+    // Bind under a temporary name, so that the socket cannot be opened before its mode is set.
     let listener = local_socket::listen(&fresh).map_err(error)?;
     std::fs::set_permissions(&fresh, PermissionsExt::from_mode(0o600))
         .and_then(|()| std::fs::rename(&fresh, path))
@@ -501,7 +511,7 @@ pub(crate) fn listen(path: &Path) -> Result<UnixListener, SocketError> {
     Ok(listener)
 }
 
-/// The stream of connections that tonic serves. An error of one accept ends nothing.
+/// Returns the connection stream that tonic serves. A failed accept does not end it.
 pub(crate) fn incoming(
     listener: UnixListener,
 ) -> impl Stream<Item = std::io::Result<Connection>> + Send {

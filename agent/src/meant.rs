@@ -1,16 +1,16 @@
-//! What somebody probably meant who wrote a word that is not known.
+//! "Did you mean" suggestions for unknown words.
 
-/// How alike a word must be to be offered, in per cent.
+/// Minimum similarity for a suggestion, in percent.
 const ALIKE_MIN: u32 = 60;
 
-/// The most alike of the known words, where one is alike enough.
+/// Returns the most similar known word, if it is similar enough.
 #[must_use]
 pub fn meant<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let best = known.into_iter().max_by_key(|known| likeness(word, known));
     best.filter(|known| likeness(word, known) >= ALIKE_MIN)
 }
 
-/// How alike two words are, in per cent.
+/// Returns the similarity of two words, in percent.
 fn likeness(a: &str, b: &str) -> u32 {
     let ratio = similar::TextDiff::from_chars(a, b).ratio();
     // A ratio is between 0 and 1.

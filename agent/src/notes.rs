@@ -1,9 +1,10 @@
-//! The agent's JSON files after a way back to an older program: one that a newer program wrote is neither read as damaged
-//! nor written over.
+//! Downgrade handling for the agent's JSON state files. A file written by a newer version is
+//! neither treated as damaged nor overwritten.
 
 use std::path::{Path, PathBuf};
 
-/// The version that a text says it has, where that is above `known`. Nothing else of it need be known here.
+/// Returns the version declared in a JSON text if it is greater than `known`. All other fields are
+/// ignored.
 pub(crate) fn newer(text: &[u8], known: u32) -> Option<u32> {
     #[derive(serde::Deserialize)]
     struct Head {
@@ -15,8 +16,8 @@ pub(crate) fn newer(text: &[u8], known: u32) -> Option<u32> {
         .filter(|found| *found > known)
 }
 
-/// Where notes of this version are kept that can begin anew: under their name, or as `NAME.vN.json` beside those of a
-/// newer program.
+/// Returns the path of a state file that can be rebuilt from scratch: `name`, or `NAME.vN.json` if
+/// a newer version wrote the file at `name`.
 pub(crate) fn place(directory: &Path, name: &str, version: u32) -> PathBuf {
     let path = directory.join(name);
     let Some(found) = std::fs::read(&path).ok().and_then(|text| newer(&text, version)) else {

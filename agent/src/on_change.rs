@@ -1,4 +1,4 @@
-//! Backups of what changed in followed sources, seconds after it did. What fails is tried again,
+//! Change-triggered backups, which run seconds after a watched source changes. Failures are retried
 //! for as long as the agent runs.
 
 use std::collections::BTreeSet;
@@ -15,14 +15,15 @@ use crate::backup::{BackupError, failed_sources, unproved_sources};
 use crate::local::Local;
 use crate::sources::Followers;
 
-/// After a backup that failed; doubled each time. Other sources wait as long.
+/// Initial backoff after a failed backup. It doubles each time, and also delays the other sources.
 const PAUSE: Duration = Duration::from_secs(3);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
-/// After a point that lacks what could not be read; doubled while that is so.
+/// Initial retry delay after an incomplete backup. It doubles while the same sources stay
+/// incomplete.
 const UNPROVED_PAUSE: Duration = Duration::from_secs(30);
 const UNPROVED_PAUSE_MAX: Duration = Duration::from_secs(3600);
 
-/// Begins to follow all sources that are followed.
+/// Starts watching all sources that have a watcher.
 pub(crate) fn follow_all(followers: &Followers, env: &Env, stop: &CancellationToken) {
     for (source, follower) in followers {
         let task = follower.clone().follow(source.clone(), env.clone(), stop.clone());
@@ -30,7 +31,7 @@ pub(crate) fn follow_all(followers: &Followers, env: &Env, stop: &CancellationTo
     }
 }
 
-/// Backs up changes as they are due. Returns only what the agent may not go on after.
+/// Backs up changes as they become due. Returns only on a fatal error.
 pub(crate) async fn keep(service: &Local, followers: &Followers) -> BackupError {
     match keep_on(service, followers).await {
         Ok(never) => match never {},
@@ -75,7 +76,7 @@ async fn keep_on(service: &Local, followers: &Followers) -> Result<Infallible, B
     }
 }
 
-/// Sources of which the last point lacks something that may be there to be read a little later.
+/// Retry state for sources that were incomplete in the last backup and may be readable later.
 #[derive(Default)]
 struct Unproved {
     sources: BTreeSet<String>,
@@ -84,7 +85,7 @@ struct Unproved {
 }
 
 impl Unproved {
-    /// What the newest point says.
+    /// Records the incomplete sources of the newest backup and schedules the retry.
     fn note(&mut self, sources: BTreeSet<String>) {
         self.pause = match sources == self.sources {
             true => (self.pause * 2).min(UNPROVED_PAUSE_MAX),
@@ -102,7 +103,7 @@ impl Unproved {
     }
 }
 
-/// Waits until any follower rings.
+/// Waits until any watcher signals a change.
 async fn rung(followers: &Followers) {
     if followers.is_empty() {
         return std::future::pending().await;
@@ -110,8 +111,8 @@ async fn rung(followers: &Followers) {
     select_all(followers.values().map(|follower| follower.rung())).await;
 }
 
-/// One backup. If everything that changed is in a point, but for what could not be read: the sources that lack
-/// something.
+/// Runs one backup. Returns its incomplete sources if it captured every readable change, or `None`
+/// if it must be retried.
 async fn back_up(
     service: &Local,
     followers: &Followers,
@@ -119,7 +120,7 @@ async fn back_up(
     match service.back_up_changes().await {
         Ok(point) => {
             followers.values().for_each(|follower| follower.committed());
-            // One that is deaf calls by itself when it hears again.
+            // A disconnected watcher triggers a backup when it reconnects.
             let failed = failed_sources(&point).filter_map(|source| followers.get(source));
             let missing: Vec<_> = failed.filter(|follower| !follower.is_deaf()).collect();
             missing.iter().for_each(|follower| follower.again());
@@ -128,7 +129,7 @@ async fn back_up(
         }
         // A newer agent of the cluster is active.
         Err(error) if error.code() == Code::StaleEpoch => Err(error),
-        // Told by whoever made the backup.
+        // The code that ran the backup has already logged the error.
         Err(_) => {
             followers.values().for_each(|follower| follower.again());
             Ok(None)

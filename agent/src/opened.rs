@@ -1,6 +1,7 @@
-//! A recovery point that was opened: wraps → keyring → manifest and its base, each verified, and
-//! the reading of its blobs. Where the bytes come from is a point store's business; what is done
-//! with them, the restore's.
+//! Opens a backup and reads its blobs. Decrypts and verifies the wrapped keys, the keyring, the
+//! manifest and its base, in that order.
+//!
+//! A backup store supplies the bytes, and the restore code consumes the results.
 
 use std::collections::hash_map::Entry;
 use std::collections::{HashMap, HashSet};
@@ -25,32 +26,26 @@ use crate::point_store::{
 };
 use crate::restore::is_safety_manifest;
 
-/// Ranges that are fetched and opened at the same time.
+/// Number of ranges fetched and decrypted concurrently.
 const RANGES_AT_ONCE: usize = 2;
 
-/// The key that opens a point.
+/// A key that decrypts a backup.
 pub enum Opener {
-    /// The cluster's own.
+    /// The cluster key.
     Kek(Kek),
-    /// The fleet's, for when the cluster is gone.
+    /// The fleet's recovery key, for when the cluster is lost.
     Recovery(RecoverySecret),
-    /// A newer point's keyring, which remembers the KEKs before its own.
+    /// A newer backup's keyring, which also has the former KEKs.
     Keyring(Arc<Keyring>),
 }
 
 impl Opener {
     /// Reads a KEK file.
-    ///
-    /// # Errors
-    /// When it is missing, short, damaged or another key.
     pub fn from_kek_file(path: &Path) -> Result<Self, HomeError> {
         load_kek(path).map(Self::Kek)
     }
 
     /// Reads a `recovery.key` file.
-    ///
-    /// # Errors
-    /// When it is missing, short, damaged or another key.
     pub fn from_recovery_file(path: &Path) -> Result<Self, HomeError> {
         load_recovery_secret(path).map(Self::Recovery)
     }
@@ -74,48 +69,44 @@ impl Opener {
     }
 }
 
-/// Why a point could not be opened or read.
+/// An error from opening or reading a backup.
 #[derive(Debug, thiserror::Error)]
 pub enum PointError {
-    /// Its bytes could not be had.
+    /// The store could not supply the data.
     #[error(transparent)]
     Store(Box<StoreError>),
-    /// They are not what they should be, or the key is another one.
+    /// The data is invalid, or the key is wrong.
     #[error("{what}: {source}")]
     Open {
-        /// Which part of the point.
+        /// The affected part of the backup.
         what: &'static str,
-        /// What is wrong.
         #[source]
         source: Box<OpenError>,
     },
-    /// Manifest and base do not fit together.
     #[error("the incremental manifest does not match its base: {0}")]
     Merge(#[from] ManifestError),
-    /// The store's description and the signed bytes contradict each other.
     #[error("the backup's metadata does not match its signed contents: {what}")]
     Contradiction {
-        /// What differs.
         what: &'static str,
     },
-    /// The keyring's signing key did not sign the point.
+    /// The backup was not signed with the signing key in its keyring.
     #[error("the backup is signed by {signer}, but its key bundle holds the signing key {keyring}")]
     StrangeSigner {
-        /// Fingerprint of who signed.
+        /// Fingerprint of the signer.
         signer: KeyFingerprint,
         /// Fingerprint of the key in the keyring.
         keyring: KeyFingerprint,
     },
-    /// Pins say otherwise.
+    /// The backup contradicts the pin store.
     #[error(transparent)]
     Heads(#[from] HeadsError),
-    /// A bug.
+    /// A blocking task panicked. This is a bug.
     #[error(transparent)]
     Panicked(#[from] BlockingPanicked),
 }
 
 impl PointError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -139,7 +130,7 @@ pub(crate) fn opening(what: &'static str) -> impl FnOnce(OpenError) -> PointErro
     move |source| PointError::Open { what, source: Box::new(source) }
 }
 
-/// A point whose keyring and manifest were opened and verified.
+/// A backup whose keyring and manifest have been decrypted and verified.
 pub struct OpenedPoint {
     store: SharedStore,
     env: Env,
@@ -158,11 +149,11 @@ pub struct OpenedPoint {
 }
 
 impl OpenedPoint {
-    /// Opens a point. A newer one than known before is noted in `heads`; saving is the caller's.
+    /// Opens a backup. Records it in `heads` if it is newer than the known one. The caller must
+    /// save `heads`.
     ///
-    /// # Errors
-    /// `WRONG_KEY` before anything is decrypted, `BAD_SIGNATURE`, `WRONG_CLUSTER`, `ROLLBACK`,
-    /// `DAMAGED`, or what reading from the store may end with.
+    /// Fails with `WRONG_KEY` before anything is decrypted, with `BAD_SIGNATURE`, `WRONG_CLUSTER`,
+    /// `ROLLBACK` or `DAMAGED`, or with a store error.
     pub async fn open(
         store: SharedStore,
         opener: &Opener,
@@ -178,12 +169,13 @@ impl OpenedPoint {
         let Unlocked { keys, signer, pinned } = unlock(&info, opener, known, &wraps, &keys)?;
         let is_signer_replaced = known.is_some_and(|known| known.has_replaced(&signer));
         let expect = Expect { signer: pinned, ..Expect::of(info.fleet, info.cluster) };
-        // From here on all must be signed by the key that the keyring holds.
+        // All remaining bundles must be signed with the keyring's signing key.
         let expect = expect.signed_by(signer);
 
         let opened = read_manifest(&store, info.manifest, &keys.keyring, &expect).await?;
         Claims::of(&opened).check(&info, &signer)?;
-        // What is signed decides; what the file says of itself has to agree.
+        // The signed manifest is authoritative, and the file's unsigned description must agree with
+        // it.
         let safety_file = is_safety_manifest(&opened.manifest);
         if safety_file != store.is_safety_file() {
             let what = "one describes a safety file and the other a backup";
@@ -196,7 +188,8 @@ impl OpenedPoint {
             manifest_sequence,
             committed_ms: Some(info.committed_ms),
         };
-        // A safety file has the number of the point that was restored, and never was a head.
+        // A safety file carries the sequence number of the restored backup, and was never the
+        // newest backup.
         let freshness =
             if safety_file { None } else { check_head(seen, offered, store.offered_as())? };
         let base = opened.manifest.form.base();
@@ -210,13 +203,15 @@ impl OpenedPoint {
             .await??
         };
         let origin = match (pinned, opener) {
-            // It was lost together with the KEK: who has found them can make any point.
+            // The replaced key was lost together with the KEK, and anyone who finds both can forge
+            // backups.
             _ if is_signer_replaced => Origin::Unproven(signer.fingerprint()),
-            // Only who holds the KEK can have made a wrap that it opens.
+            // Only a holder of the KEK can create wrapped keys that it decrypts.
             (Some(_), _) | (None, Opener::Kek(_) | Opener::Keyring(_)) => Origin::Proven,
             (None, Opener::Recovery(_)) => Origin::Unproven(signer.fingerprint()),
         };
-        // Anybody can seal to a public key: what is not proven may not become the measure.
+        // Anyone can encrypt to a public key, so an unverified backup must not become the baseline
+        // for rollback detection.
         if origin == Origin::Proven && store.offered_as() != Offered::Exactly {
             heads.observe(info.fleet, info.cluster, &info.cluster_name, offered);
         }
@@ -241,8 +236,8 @@ impl OpenedPoint {
         Ok(opened)
     }
 
-    /// Leaves out the items whose content is in a damaged bundle, or in one that the point does not list, and does
-    /// not open.
+    /// Drops the items whose content cannot be decrypted because it is in a damaged or unlisted
+    /// bundle.
     async fn leave_out_lost(&mut self) -> Result<(), PointError> {
         let info = self.store.point();
         let listed: HashSet<BundleId> = info.bundles.iter().map(|entry| entry.id).collect();
@@ -253,7 +248,7 @@ impl OpenedPoint {
         if doubted.is_empty() {
             return Ok(());
         }
-        // Several items may have one blob.
+        // Several items may share a blob.
         let mut known: HashMap<(BundleId, u64), bool> = HashMap::new();
         let (manifest, mut items) = (self.manifest.clone(), Vec::new());
         for item in &manifest.items {
@@ -299,69 +294,67 @@ impl OpenedPoint {
         }
     }
 
-    /// What the store says of the point; verified as far as it is signed.
+    /// Returns the store's metadata for the backup. Only the signed fields are verified.
     #[must_use]
     pub const fn info(&self) -> &PointInfo {
         &self.info
     }
-    /// All items of the point.
+    /// Returns the manifest with all items of the backup.
     #[must_use]
     pub fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest
     }
-    /// The point that its manifest was sealed for.
+    /// Returns the sequence number of the backup for which the manifest was written.
     #[must_use]
     pub const fn manifest_sequence(&self) -> Sequence {
         self.manifest_sequence
     }
-    /// The point's keys.
+    /// Returns the backup's keys.
     #[must_use]
     pub const fn keyring(&self) -> &Arc<Keyring> {
         &self.keyring
     }
-    /// Who signed it.
+    /// Returns the key that signed the backup.
     #[must_use]
     pub const fn signer(&self) -> &SigningPublicKey {
         &self.signer
     }
-    /// Whether it is proved who made it.
+    /// Returns whether the backup's origin is verified.
     #[must_use]
     pub const fn origin(&self) -> Origin {
         self.origin
     }
-    /// Whether an operator here has put another key in the place of its signer.
+    /// Returns whether a user has replaced the backup's signer in the local pin store.
     #[must_use]
     pub const fn is_signer_replaced(&self) -> bool {
         self.is_signer_replaced
     }
-    /// Whether it is proved not to be older than what was seen; `None` when not the newest was
-    /// asked for.
+    /// Returns whether the backup is verified to be no older than the newest one seen, or `None` if
+    /// the request was not for the newest backup.
     #[must_use]
     pub const fn freshness(&self) -> Option<Freshness> {
         self.freshness
     }
-    /// The newest point seen from here, when it is newer than this one.
+    /// Returns the newest backup that this machine has seen, if it is newer than this one.
     #[must_use]
     pub const fn newer_seen(&self) -> Option<Sequence> {
         self.newer_seen
     }
-    /// Whether it is what a restore overwrote, and no recovery point.
+    /// Returns whether this is a safety file rather than a backup.
     #[must_use]
     pub const fn is_safety_file(&self) -> bool {
         self.safety_file
     }
-    /// Items that the point had and that are lost with a part of the file it is in: they are not in the
-    /// manifest here.
+    /// Returns the paths of the items that were lost to damage and are omitted from the manifest.
     #[must_use]
     pub fn lost(&self) -> &[String] {
         &self.lost
     }
-    /// Where its bytes come from.
+    /// Returns the store from which the backup is read.
     #[must_use]
     pub fn store(&self) -> &SharedStore {
         &self.store
     }
-    /// The environment it was opened in.
     #[must_use]
     pub const fn env(&self) -> &Env {
         &self.env
@@ -370,7 +363,7 @@ impl OpenedPoint {
         &self.secrets
     }
 
-    /// One secret of the key bundle.
+    /// Returns a secret from the key bundle.
     pub(crate) fn secret(&self, id: &BlobId) -> Result<&[u8], PointError> {
         self.secrets
             .get(id)
@@ -378,8 +371,8 @@ impl OpenedPoint {
             .map_err(opening("cannot read the key bundle"))
     }
 
-    /// Fetches and opens blobs, and hands each to `work` on a blocking thread, in no order.
-    /// `work` sees every blob once.
+    /// Fetches and decrypts blobs, and calls `work` once for each, on a blocking thread and in no
+    /// particular order.
     pub(crate) async fn for_each_blob<T, E>(
         &self,
         ranges: Vec<RangeRead<T>>,
@@ -448,7 +441,8 @@ impl OpenedPoint {
     }
 }
 
-/// A record's bytes within a range; empty, and so refused, when it is out of it.
+/// Returns a record's bytes within a range. If it is out of bounds, returns an empty slice, which
+/// then fails to decrypt.
 fn record_of<'a>(bytes: &'a [u8], offset: u64, blob: &BlobRef) -> &'a [u8] {
     let record = blob.record_range();
     let place = |at: u64| at.checked_sub(offset).and_then(|at| usize::try_from(at).ok());
@@ -469,15 +463,15 @@ async fn read_manifest(
         .map_err(opening("cannot read the manifest"))
 }
 
-/// The keys of a point, and who signed them.
+/// A backup's decrypted key bundle and its signer.
 pub(crate) struct Unlocked {
     pub(crate) keys: KeyBundle,
     signer: SigningPublicKey,
-    /// The pinned key that it had to be signed by, if any is known.
+    /// The pinned key that had to sign the bundle, if one is known.
     pinned: Option<SigningPublicKey>,
 }
 
-/// Opens a point's key bundle by its wraps.
+/// Decrypts a backup's key bundle by using its wrapped keys.
 pub(crate) fn unlock(
     info: &PointInfo,
     opener: &Opener,
@@ -486,8 +480,8 @@ pub(crate) fn unlock(
     keys: &[u8],
 ) -> Result<Unlocked, PointError> {
     let mut pinned = known.and_then(|known| known.signing_key);
-    // A key that was lost since signed what came before; the key bundle says which, and has to be
-    // signed by it.
+    // Older backups may be signed with a key that has since been replaced. The key bundle names its
+    // signer, and must be signed with that key.
     let signer = SignedHeader::from_tail(keys, keys.len() as u64).ok();
     let signer = signer.map(|signed| signed.header().signer);
     let former = known.map_or(&[][..], |known| &known.former_signing_keys);
@@ -514,13 +508,13 @@ pub(crate) fn unlock(
     Ok(Unlocked { keys, signer, pinned })
 }
 
-/// What was signed of a point, as far as a store says it too.
+/// The signed fields of a backup that a store also reports.
 pub(crate) struct Claims {
     sequence: Sequence,
     key_bundle: BundleId,
     lineage: u32,
     created: LogTime,
-    /// The full manifest that this one is against; zero: none.
+    /// The base manifest, or zero for a full manifest.
     pub(crate) base: BundleId,
 }
 
@@ -536,7 +530,7 @@ impl Claims {
         }
     }
 
-    /// Those of a manifest that was sealed for this very point.
+    /// Returns the claims of a manifest that was written for this backup.
     #[cfg(test)]
     pub(crate) fn expected(info: &PointInfo) -> Self {
         Self {
@@ -548,7 +542,7 @@ impl Claims {
         }
     }
 
-    /// Compares what a store says of a point with what was signed.
+    /// Checks a store's metadata against the signed fields.
     pub(crate) fn check(
         &self,
         info: &PointInfo,
@@ -572,8 +566,8 @@ impl Claims {
     }
 }
 
-/// Whether what is offered may be believed to be the newest, or the newest of its time
-/// (invariant K3).
+/// Checks a store's claim that a backup is the newest, or the newest at a point in time (invariant
+/// K3).
 pub(crate) fn check_head(
     seen: Option<SeenHead>,
     offered: SeenHead,
@@ -585,9 +579,9 @@ pub(crate) fn check_head(
     };
     let older = |known, offered| Err(rollback_of(known, offered));
     let head = (offered.sequence, offered.manifest);
-    // Another manifest under a number that is known is a fork, whatever was asked for.
+    // A different manifest with a known sequence number is a fork, regardless of the request.
     if offered.sequence == seen.sequence || offered_as == Offered::Newest {
-        // A point that is said to be unchanged may not lead back behind a manifest seen before.
+        // An unchanged backup must not refer to a manifest older than one already seen.
         if offered_as == Offered::Newest && offered.manifest_sequence < seen.manifest_sequence {
             return older(seen.manifest_sequence, offered.manifest_sequence);
         }
@@ -598,7 +592,7 @@ pub(crate) fn check_head(
     match offered_as {
         Offered::At(time) if offered.sequence < seen.sequence => {
             match seen.committed_ms {
-                // The one seen is of that time, too, and newer.
+                // The known backup is newer and was also committed by that time.
                 Some(committed) if committed <= time => older(seen.sequence, offered.sequence),
                 Some(_) | None => Ok(Some(Freshness::Unproven)),
             }
@@ -637,19 +631,19 @@ mod tests {
             (Some(head(3, 3, 3)), head(5, 5, 5), Offered::Newest, proven),
             (Some(head(3, 3, 3)), head(5, 3, 3), Offered::Newest, proven),
             (Some(head(3, 3, 3)), head(2, 2, 2), Offered::Newest, rollback),
-            // An "unchanged" point that leads back to an older manifest.
+            // An unchanged backup that refers to an older manifest.
             (Some(head(3, 3, 3)), head(9, 2, 2), Offered::Newest, rollback),
-            // Another manifest under a number that is known.
+            // A different manifest with a known sequence number.
             (Some(head(3, 3, 3)), head(3, 4, 3), Offered::Newest, rollback),
             (Some(head(3, 3, 3)), head(3, 4, 3), Offered::Exactly, rollback),
-            // The newest of a time: the one seen was committed at 3000.
+            // The newest at a point in time. The known backup was committed at 3000.
             (None, head(2, 2, 2), at(2500), Ok(Some(Freshness::Unproven))),
             (Some(head(3, 3, 3)), head(2, 2, 2), at(2500), Ok(Some(Freshness::Unproven))),
             (Some(head(3, 3, 3)), head(2, 2, 2), at(3000), rollback),
             (Some(head(3, 3, 3)), head(3, 3, 3), at(3000), proven),
             (Some(head(3, 3, 3)), head(4, 4, 4), at(9000), proven),
             (Some(head(3, 3, 3)), head(3, 4, 3), at(9000), rollback),
-            // An older one that was asked for is no rollback.
+            // Explicitly requesting an older backup is not a rollback.
             (Some(head(3, 3, 3)), head(2, 2, 2), Offered::Exactly, Ok(None)),
         ] {
             let found = check_head(seen, offered, offered_as).map_err(|error| error.code());

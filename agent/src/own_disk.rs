@@ -1,5 +1,5 @@
-//! What is told where this host's disk is too full to seal a backup: the coordinators see only that no new point
-//! comes, and that much later.
+//! Raises a finding when the agent's disk is too full to encrypt a backup. Otherwise, the
+//! coordinators would notice only much later that backups have stopped.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, PoisonError};
@@ -10,13 +10,15 @@ use crate::backup::BackupError;
 use crate::finding_kinds::AGENT_DISK_FULL;
 use crate::findings;
 
-/// Somebody has made room once so much more is free, or a tenth more where there is much.
+/// Increase in free space at which the disk no longer counts as full. If a tenth of the earlier
+/// free space is more, that applies instead.
 const ROOM_BYTES: u64 = 16 << 20;
 
-/// The disk under the agent's directory, as backups find it.
+/// Tracks whether backups are failing because the disk that holds the state directory is full.
 pub(crate) struct OwnDisk {
     directory: PathBuf,
-    /// How much was free after the last backup that it was too full for; `None`: it is not.
+    /// Free bytes after the last backup that failed for lack of space, or `None` if the disk is not
+    /// full.
     free_then: Mutex<Option<u64>>,
 }
 
@@ -25,20 +27,20 @@ impl OwnDisk {
         Self { directory, free_then: Mutex::new(None) }
     }
 
-    /// Takes note of how a backup ended.
+    /// Records the result of a backup.
     pub(crate) fn note(&self, ended: &Result<v1::Point, BackupError>) {
         let free_then = match ended {
             Ok(_) => None,
             Err(error) if error.is_of_full_disk() => {
                 Some(free_bytes(&self.directory).unwrap_or_default())
             }
-            // It says nothing of the disk.
+            // Other errors reveal nothing about the disk.
             Err(_) => return,
         };
         *self.free_then.lock().unwrap_or_else(PoisonError::into_inner) = free_then;
     }
 
-    /// What is told while it is full.
+    /// Returns the finding while the disk is full.
     pub(crate) fn finding(&self) -> Option<v1::Finding> {
         let mut free_then = self.free_then.lock().unwrap_or_else(PoisonError::into_inner);
         let has_room =
@@ -53,13 +55,13 @@ impl OwnDisk {
     }
 }
 
-/// For who is not root.
+/// Returns the free bytes available to non-root users.
 fn free_bytes(directory: &Path) -> std::io::Result<u64> {
     let space = rustix::fs::statvfs(directory)?;
     Ok(space.f_bavail.saturating_mul(space.f_frsize))
 }
 
-/// Whether another backup may fit, where so much was free after one had not. Pure.
+/// Returns whether enough space has been freed since a failed backup for another one to fit.
 const fn has_room_again(free_then: u64, free_now: u64) -> bool {
     let part = free_then / 10;
     let more = if part > ROOM_BYTES { part } else { ROOM_BYTES };

@@ -1,6 +1,8 @@
-//! Glob patterns over paths that are bytes, not text: `*` stays within one directory, `**`
-//! crosses them, and a pattern that matches a directory matches all beneath it. A pattern is also read
-//! letter by letter, for names hold brackets, braces and backslashes, and people copy them.
+//! Glob patterns over byte-string paths.
+//!
+//! `*` matches within one directory, `**` crosses directories, and a pattern that matches a
+//! directory also matches everything beneath it. Each pattern is also matched literally, because
+//! users copy names that contain brackets, braces and backslashes.
 
 use std::collections::BTreeSet;
 use std::ffi::OsStr;
@@ -17,28 +19,28 @@ use crate::shown;
 pub struct Patterns {
     globs: Vec<String>,
     set: GlobSet,
-    /// Of each glob in `set` the pattern, and how that is read.
+    /// For each glob in `set`, the index of its pattern and how that is interpreted.
     readings: Vec<(usize, Reading)>,
-    /// Patterns that may be names as tables print them, with escapes.
+    /// Patterns that may be names as printed in tables, with escapes.
     shown: Vec<(usize, Place)>,
-    /// Directories by patterns that mean no files; `None` where no pattern does.
+    /// Globs of the directory-only patterns, or `None` if this set does not support them.
     directories: Option<Box<GlobSet>>,
-    /// The pattern of each glob in `directories`.
+    /// The pattern index of each glob in `directories`.
     directory_patterns: Vec<usize>,
-    /// Additional globs, each with the pattern that it counts as.
+    /// Additional globs, each with the index of the pattern that it counts as.
     aliases: Vec<(usize, String)>,
 }
 
-/// How a pattern is read.
+/// How a pattern is interpreted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Reading {
-    /// Letter by letter.
+    /// Literally.
     Name,
-    /// With `*`, `?`, `[...]`, `{...}` and `\`.
+    /// As a glob with `*`, `?`, `[...]`, `{...}` and `\`.
     Glob,
 }
 
-/// A text that is no pattern.
+/// An invalid pattern.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error(
     "invalid pattern {glob:?} ({problem}): use *, **, ? and [a-z] as wildcards, and escape a \
@@ -50,17 +52,17 @@ pub struct PatternError {
 }
 
 impl PatternError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         Code::InvalidArgument
     }
 }
 
-/// What a pattern says of where it matches, and the rest of it.
+/// A pattern's normalized text and its anchoring.
 #[derive(Debug, Clone)]
 struct Place {
-    /// Without what stands around it, and without empty parts.
+    /// The text without leading and trailing slashes or empty components.
     text: String,
     /// Whether it matches a name at any depth.
     floats: bool,
@@ -77,7 +79,7 @@ impl Place {
         (!text.is_empty()).then_some(Self { text, floats })
     }
 
-    /// Whether a path, as it is shown, is this one or beneath it.
+    /// Returns whether a displayed path equals this one or is beneath it.
     fn covers(&self, shown: &str) -> bool {
         let text = &self.text[..];
         if self.floats {
@@ -87,7 +89,7 @@ impl Place {
     }
 }
 
-/// Whether a text reads otherwise as a pattern than letter by letter.
+/// Returns whether a text has glob metacharacters.
 fn is_special(text: &str) -> bool {
     text.contains(['*', '?', '[', ']', '{', '}', '\\'])
 }
@@ -119,7 +121,7 @@ fn unescape_controls(glob: &str) -> String {
     result + rest
 }
 
-/// Whether nobody would take it for a name.
+/// Returns whether a text has `*` or `?`, and so is unlikely to be a literal name.
 fn has_wildcard(text: &str) -> bool {
     text.contains(['*', '?'])
 }
@@ -139,28 +141,27 @@ impl Default for Patterns {
 }
 
 impl Patterns {
-    /// Reads patterns. A leading `/` or `./` is ignored: all paths are relative to a root. A
-    /// pattern without `/` matches a name at any depth.
+    /// Parses patterns. A leading `/` or `./` is ignored, because all paths are relative to a root.
+    /// A pattern without `/` matches a name at any depth.
     ///
-    /// # Errors
-    /// When one is no pattern, and has wildcards, so that it is no name either.
+    /// An invalid glob is an error only if it has wildcards. Otherwise it is treated as a literal
+    /// name.
     pub fn new<S: AsRef<str>>(globs: &[S]) -> Result<Self, PatternError> {
         let globs = globs.iter().map(|glob| glob.as_ref().to_owned()).collect();
         Self::read(globs, Vec::new(), false, |_, _| true)
     }
 
-    /// Reads patterns of files and directories to leave out. One with a wildcard and `/` at its end means
-    /// directories only, as it does for git and rsync. Elsewhere it takes files too: what is taken by mistake
-    /// is not lost.
+    /// Parses exclude patterns. A pattern with a wildcard and a trailing `/` matches only
+    /// directories, as in git and rsync.
     ///
-    /// # Errors
-    /// As [`Self::new`].
+    /// With [`Self::new`], such a pattern also matches files, because including too much loses no
+    /// data.
     pub fn to_leave_out<S: AsRef<str>>(globs: &[S]) -> Result<Self, PatternError> {
         let globs = globs.iter().map(|glob| glob.as_ref().to_owned()).collect();
         Self::read(globs, Vec::new(), true, |_, _| true)
     }
 
-    /// Reads patterns in the ways that `counts` admits.
+    /// Compiles the patterns with the interpretations that `counts` allows.
     fn read(
         globs: Vec<String>,
         aliases: Vec<(usize, String)>,
@@ -185,7 +186,7 @@ impl Patterns {
                     && has_wildcard(&place.text);
                 let text = match reading {
                     Reading::Name => globset::escape(&place.text),
-                    // `**` may be nothing at all, and what is below it a file.
+                    // `**` can match nothing, and the entry below it could then be a file.
                     Reading::Glob if is_directory && place.text.ends_with("**") => {
                         format!("{}*", place.text.trim_end_matches('*'))
                     }
@@ -206,7 +207,7 @@ impl Patterns {
                             set.add(built);
                             readings.push((number, reading));
                         }
-                        // Then it is a name.
+                        // Treat it as a literal name.
                         Err(_) if !has_wildcard(&place.text) => {}
                         Err(problem) => return Err(error(problem.kind().to_string())),
                     }
@@ -229,7 +230,8 @@ impl Patterns {
         Ok(Self { globs, set, readings, shown, directories, directory_patterns, aliases })
     }
 
-    /// The same patterns, each of which also matches the globs that `expand` returns for it.
+    /// Returns the same patterns, each of which also matches the globs that `expand` returns for
+    /// it.
     pub(crate) fn with_aliases(&self, mut expand: impl FnMut(usize, &str) -> Vec<String>) -> Self {
         let mut aliases = Vec::new();
         for (number, glob) in self.globs.iter().enumerate() {
@@ -239,25 +241,25 @@ impl Patterns {
             .unwrap_or_else(|_| self.clone())
     }
 
-    /// The patterns as they were written, followed by their aliases.
+    /// Returns the patterns as written, followed by their aliases.
     pub(crate) fn expanded(&self) -> impl Iterator<Item = &String> {
         self.globs.iter().chain(self.aliases.iter().map(|(_, glob)| glob))
     }
 
-    /// The positions of the directory-only patterns that match this directory.
+    /// Returns the indexes of the directory-only patterns that match this directory.
     pub(crate) fn find_directory(&self, path: &[u8]) -> impl Iterator<Item = usize> {
         let hits = self.directories.as_ref().map(|set| set.matches(OsStr::from_bytes(path)));
         hits.into_iter().flatten().map(|hit| self.directory_patterns[hit])
     }
 
-    /// Whether any pattern matches this directory, relative to the root.
+    /// Returns whether any pattern matches this directory, relative to the root.
     #[must_use]
     pub fn matches_directory(&self, path: &[u8]) -> bool {
         let is_one = |set: &GlobSet| set.is_match(OsStr::from_bytes(path));
         self.matches(path) || self.directories.as_deref().is_some_and(is_one)
     }
 
-    /// The same of an item of a point, at a path that it has.
+    /// Returns whether any pattern matches a backup item of this kind at `path`.
     #[must_use]
     pub fn matches_item(&self, path: &[u8], kind: ItemKind) -> bool {
         match kind {
@@ -266,14 +268,15 @@ impl Patterns {
         }
     }
 
-    /// Whether any pattern matches this path, relative to the root.
+    /// Returns whether any pattern matches this path, relative to the root.
     #[must_use]
     pub fn matches(&self, path: &[u8]) -> bool {
         !self.globs.is_empty()
             && (self.set.is_match(OsStr::from_bytes(path)) || self.shown_as(path).next().is_some())
     }
 
-    /// The patterns that are this path, or one above it, as tables print it: not as it is.
+    /// Returns the patterns that match the displayed form of this path or an ancestor, if that form
+    /// differs from the raw path.
     fn shown_as(&self, path: &[u8]) -> impl Iterator<Item = usize> {
         let text = (!self.shown.is_empty()).then(|| shown::path(OsStr::from_bytes(path)));
         let text = text.filter(|text| text.as_bytes() != path);
@@ -282,7 +285,7 @@ impl Patterns {
         })
     }
 
-    /// The patterns that match a path, by their places, and those of them that do letter by letter.
+    /// Returns the indexes of all patterns that match a path, and of those that match it literally.
     pub(crate) fn find(&self, path: &[u8]) -> (BTreeSet<usize>, BTreeSet<usize>) {
         let hits = self.set.matches(OsStr::from_bytes(path)).into_iter();
         let hits = hits.filter_map(|hit| self.readings.get(hit).copied());
@@ -297,7 +300,7 @@ impl Patterns {
         (all, names)
     }
 
-    /// The places of patterns that match none of these paths.
+    /// Returns the indexes of the patterns that match none of `paths`.
     pub(crate) fn unmatched<'p>(&self, paths: impl Iterator<Item = &'p [u8]>) -> BTreeSet<usize> {
         let mut left: BTreeSet<usize> = (0..self.globs.len()).collect();
         for path in paths {
@@ -312,17 +315,17 @@ impl Patterns {
         left
     }
 
-    /// Each of these patterns alone.
+    /// Returns each pattern as a set of its own.
     pub fn each(&self) -> impl Iterator<Item = Self> {
         (0..self.globs.len()).map(move |number| self.only(&[number].into()))
     }
 
-    /// These patterns alone, at the places that they have here.
+    /// Returns only the given patterns, preserving their indexes.
     pub(crate) fn only(&self, which: &BTreeSet<usize>) -> Self {
         self.read_again(|number, _| which.contains(&number))
     }
 
-    /// The same patterns, some of them only letter by letter.
+    /// Returns the same patterns, with those in `which` matched only literally.
     pub(crate) fn as_names(&self, which: &BTreeSet<usize>) -> Self {
         self.read_again(|number, reading| reading == Reading::Name || !which.contains(&number))
     }
@@ -332,50 +335,50 @@ impl Patterns {
             .unwrap_or_default()
     }
 
-    /// The same patterns for what is in no directory: none of them means directories only.
+    /// Returns the same patterns without directory-only matching, for items that are not in
+    /// directories.
     pub(crate) fn of_anything(&self) -> Self {
         Self::read(self.globs.clone(), self.aliases.clone(), false, |_, _| true).unwrap_or_default()
     }
 
-    /// The same patterns for what is to be left out, where these paths are. Whoever copied the name of one file
-    /// means that one, and not others that its brackets happen to match.
+    /// Resolves ambiguous exclude patterns against `paths`. A user who copied a file's name means
+    /// that file, and not others that its brackets happen to match.
     pub(crate) fn understood<'p>(&self, paths: impl Iterator<Item = &'p [u8]>) -> Self {
         let mut hits = Hits::default();
         paths.filter(|path| self.matches(path)).for_each(|path| hits.add(self, path));
         hits.names(self).map_or_else(|| self.clone(), |names| self.as_names(&names))
     }
 
-    /// Whether a pattern has none of `*` and `?`, so that it may be meant for a name.
+    /// Returns whether a pattern has no `*` or `?`, and so may be a literal name.
     pub(crate) fn may_be_a_name(&self, number: usize) -> bool {
         self.globs.get(number).is_some_and(|glob| !has_wildcard(glob))
     }
 
-    /// Whether some may turn out to be read as names only, as [`Hits::names`] says.
+    /// Returns whether [`Hits::names`] could restrict any pattern to literal matching.
     pub(crate) fn may_mean_names(&self) -> bool {
         self.globs.iter().any(|glob| is_special(glob) && !has_wildcard(glob))
     }
 
-    /// Whether there is no pattern.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.globs.is_empty()
     }
 
-    /// The patterns as they were written.
+    /// Returns the patterns as written.
     #[must_use]
     pub fn globs(&self) -> &[String] {
         &self.globs
     }
 }
 
-/// By which patterns paths were matched.
+/// Records which patterns matched a set of paths.
 #[derive(Debug, Default)]
 pub(crate) struct Hits {
-    /// All of them.
+    /// All patterns that matched.
     pub(crate) all: BTreeSet<usize>,
-    /// Those that are some path letter by letter.
+    /// Patterns that matched a path literally.
     named: BTreeSet<usize>,
-    /// Those that match some path with another name.
+    /// Patterns that matched a path only as a glob.
     patterned: BTreeSet<usize>,
 }
 
@@ -387,7 +390,7 @@ impl Hits {
         self.named.extend(named);
     }
 
-    /// The patterns that are to be read as names only, if any are.
+    /// Returns the patterns that must be matched only literally, if there are any.
     pub(crate) fn names(&self, patterns: &Patterns) -> Option<BTreeSet<usize>> {
         let both = self.named.intersection(&self.patterned).copied();
         let names: BTreeSet<usize> =
@@ -396,17 +399,17 @@ impl Hits {
     }
 }
 
-/// What is chosen: everything that `include` matches (all, if empty) and `exclude` does not.
+/// Selects the paths that match `include` and do not match `exclude`.
 #[derive(Debug, Clone, Default)]
 pub struct Selection {
-    /// What to take; empty: all.
+    /// Paths to include. Empty includes everything.
     pub include: Patterns,
-    /// What to leave out.
+    /// Paths to exclude.
     pub exclude: Patterns,
 }
 
 impl Selection {
-    /// Whether the path is chosen.
+    /// Returns whether the path is selected.
     #[must_use]
     pub fn chooses(&self, path: &[u8]) -> bool {
         (self.include.is_empty() || self.include.matches(path)) && !self.exclude.matches(path)
@@ -480,12 +483,12 @@ mod tests {
                 assert!(!patterns.matches(format!("y/x [1]/{name}").as_bytes()), "{form:?}");
             }
         }
-        // As `backup show` prints them.
+        // Names as `backup show` prints them.
         for (shown, path) in [("a\\nb", &b"a\nb"[..]), ("n\u{fffd}me", b"n\xe4me")] {
             let patterns = Patterns::new(&[shown]).unwrap();
             assert!(patterns.matches(path) && !patterns.matches(b"other"), "{shown:?}");
         }
-        // And a pattern stays one.
+        // Glob matching still applies.
         let patterns = Patterns::new(&["site [eu].conf", "{a,b}.txt"]).unwrap();
         assert!(patterns.matches(b"site e.conf") && patterns.matches(b"b.txt"));
     }
@@ -500,7 +503,7 @@ mod tests {
             ("b*/", false, false, false),
             ("*", true, true, true),
             ("a b/", true, true, true),
-            // It has none of `*` and `?`, and so may be a name: of whatever that is.
+            // Without `*` or `?` it may be a literal name, of a file or a directory.
             ("a [b]/", true, true, true),
         ] {
             let patterns = Patterns::to_leave_out(&[glob]).unwrap();

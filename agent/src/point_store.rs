@@ -1,6 +1,8 @@
-//! Where a recovery point's sealed bytes come from: the fleet, or an exported file with no fleet
-//! at all (invariant A1). A store hands out bytes and claims; whoever opens them believes only
-//! what signatures, hashes and keys prove.
+//! Abstraction over where a backup's encrypted bundles are stored: the coordinators, or an export
+//! file that needs no coordinator (invariant A1).
+//!
+//! A store's data and metadata are untrusted. Readers rely only on what signatures, hashes and keys
+//! verify.
 
 mod fleet;
 mod lease;
@@ -27,30 +29,30 @@ pub(crate) use read::{ChannelReader, RangeRead, coalesce, pump, read_all};
 
 use crate::export::ExportError;
 
-/// Which point of a cluster.
+/// Selects one of a cluster's backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum PointSelector {
-    /// The newest.
+    /// The newest backup.
     Newest,
-    /// The newest committed at or before this time.
+    /// The newest backup committed at or before this time.
     At(LogTime),
-    /// This one.
+    /// The backup with this sequence number.
     Sequence(Sequence),
 }
 
-/// What a store says of a point's place among the others.
+/// A store's claim about a backup's position among the others.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Offered {
-    /// No newer point exists.
+    /// No newer backup exists.
     Newest,
-    /// No newer point was committed at or before this time.
+    /// No newer backup was committed at or before this time.
     At(LogTime),
-    /// Nothing: it is the one that was asked for.
+    /// No claim: it is the backup that was requested.
     Exactly,
 }
 
 impl PointSelector {
-    /// What an answer to it says.
+    /// Returns the claim that a response to this selector implies.
     const fn offered_as(self) -> Offered {
         match self {
             Self::Newest => Offered::Newest,
@@ -59,7 +61,7 @@ impl PointSelector {
         }
     }
 
-    /// Whether a point can be the answer.
+    /// Returns whether a backup satisfies the selector.
     fn is_met_by(self, info: &PointInfo) -> bool {
         match self {
             Self::Newest => true,
@@ -69,75 +71,69 @@ impl PointSelector {
     }
 }
 
-/// What a source's part of a point proved, as the fleet or a file says.
+/// The status of one source in a backup, as reported by the coordinators or an export file.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct ProofInfo {
-    /// The source's label.
+    /// Name of the source.
     pub source: String,
     /// "proved", "unproved" or "failed".
     pub state: String,
-    /// Why it is not proved.
+    /// The reason, if the source is not complete.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub reason: String,
 }
 
-/// A bundle that a point needs.
+/// A bundle that a backup needs.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct BundleEntry {
-    /// Its id.
     pub id: BundleId,
-    /// config, key, manifest or wraps.
+    /// `config`, `key`, `manifest` or `wraps`.
     pub kind: String,
     /// Length of the file in bytes.
     pub bytes: u64,
 }
 
-/// What is said of a point by who stores it. Everything in it is clear.
+/// A backup's metadata as reported by its store. None of it is encrypted.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PointInfo {
-    /// The fleet.
     pub fleet: FleetId,
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Its name.
     pub cluster_name: String,
-    /// The point's number.
     pub sequence: Sequence,
-    /// Its manifest.
     pub manifest: BundleId,
-    /// The full manifest that a delta is against.
+    /// The base manifest, if the manifest is a delta.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub base: Option<BundleId>,
-    /// The key bundle that opens it.
+    /// The key bundle that decrypts the backup.
     pub key_bundle: BundleId,
-    /// The wraps of that key bundle.
+    /// The wrapped keys of that key bundle.
     pub wraps: BundleId,
-    /// When it was committed, log time in milliseconds.
+    /// Commit time in log time milliseconds.
     pub committed_ms: LogTime,
-    /// When the agent looked, its clock in milliseconds.
+    /// Time at which the agent read the sources, in milliseconds by the agent's clock.
     pub taken_ms: LogTime,
     /// The agent's epoch.
     pub epoch: Epoch,
-    /// The lineage of keys.
+    /// The key lineage.
     pub lineage: u32,
     /// Number of items.
     pub items: u64,
-    /// Sum of their sizes.
+    /// Total size of the items.
     pub logical_bytes: u64,
-    /// Sealed bytes that this point added.
+    /// Encrypted bytes that this backup added.
     pub added_bytes: u64,
-    /// The cluster's signature over the [`PointStatement`] that it equals its predecessor; such
-    /// a point has no manifest of its own. 64 bytes, hexadecimal.
+    /// The cluster's signature over the [`PointStatement`] that this backup equals its predecessor,
+    /// as 64 hex-encoded bytes. Such a backup has no manifest of its own.
     #[serde(default, skip_serializing_if = "Option::is_none", with = "hex_signature")]
     pub statement: Option<[u8; 64]>,
-    /// What was proved.
+    /// The status of each source.
     pub proofs: Vec<ProofInfo>,
-    /// All bundles it needs.
+    /// All bundles that the backup needs.
     pub bundles: Vec<BundleEntry>,
 }
 
-/// An optional signature in JSON.
+/// Serializes an optional signature as hex.
 mod hex_signature {
     use serde::{Deserialize, Deserializer, Serializer};
 
@@ -162,17 +158,15 @@ mod hex_signature {
 }
 
 impl PointInfo {
-    /// Whether it equals its predecessor and has no manifest of its own.
+    /// Returns whether the backup equals its predecessor and has no manifest of its own.
     #[must_use]
     pub const fn is_unchanged(&self) -> bool {
         self.statement.is_some()
     }
 
-    /// Checks how a point and its manifest, sealed for the point `sealed_for`, belong together: it
-    /// is the point's own, or `signer` stated that the point equals it (invariant K3).
-    ///
-    /// # Errors
-    /// When neither is so.
+    /// Checks that a manifest written for backup `sealed_for` belongs to this backup. Either it is
+    /// the backup's own, or `signer` has stated that the backup is unchanged from it (invariant
+    /// K3).
     pub(crate) fn check_manifest(
         &self,
         sealed_for: Sequence,
@@ -203,18 +197,14 @@ impl PointInfo {
         }
     }
 
-    /// The entry of one bundle.
-    ///
-    /// # Errors
-    /// [`StoreError::NotListed`] when the point does not list it.
+    /// Returns a bundle's entry, or [`StoreError::NotListed`] if the backup does not list it.
     pub fn bundle(&self, id: BundleId) -> Result<&BundleEntry, StoreError> {
         self.bundles.iter().find(|entry| entry.id == id).ok_or(StoreError::NotListed(id))
     }
 
-    /// Reads the fleet's answer.
+    /// Converts a coordinator's response.
     ///
-    /// # Errors
-    /// When an id in it is not one, or its name is none a cluster can have: it becomes part of
+    /// Fails on an invalid ID or cluster name. The name is validated because it becomes part of
     /// file names.
     pub fn from_wire(fleet: FleetId, point: proto::v1::Point) -> Result<Self, StoreError> {
         check_cluster_name(&point.cluster_name)?;
@@ -271,26 +261,21 @@ impl ProofInfo {
     }
 }
 
-/// Why a store could not hand out bytes.
+/// An error from reading a backup store.
 #[derive(Debug, thiserror::Error)]
 pub enum StoreError {
-    /// The fleet did not answer, or refused.
+    /// The coordinators were unreachable or rejected the request.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// The fleet's answer makes no sense.
     #[error("the coordinator returned an invalid ID: {0}")]
     Answer(#[from] ParseIdError),
-    /// The fleet's answer names a cluster as none can be named.
     #[error("the coordinator returned an invalid cluster name: {0}")]
     Name(#[from] PointNameError),
-    /// Not what was asked for.
     #[error(
         "the coordinator returned backup {answered}, but the request was for {asked}; try another coordinator"
     )]
     OtherPoint {
-        /// What was asked for.
         asked: String,
-        /// What came.
         answered: String,
     },
     /// The backup was pruned while it was being read.
@@ -300,49 +285,39 @@ pub enum StoreError {
          from `strongroom backup list --cluster {cluster}` and run the command again"
     )]
     Pruned {
-        /// The cluster's name.
         cluster: String,
-        /// The backup's sequence number.
         sequence: Sequence,
     },
-    /// The signature of an unchanged point's statement is none.
+    /// The statement of an unchanged backup has a malformed signature.
     #[error("the coordinator returned a statement whose signature is not 64 bytes long")]
     Statement,
-    /// Not confirmed by a quorum (invariant R4).
+    /// The response was not confirmed by a quorum (invariant R4).
     #[error("the coordinator returned a response that no quorum confirmed")]
     Stale,
-    /// The point does not list the bundle.
     #[error("bundle {0} is needed, but the backup does not list it")]
     NotListed(BundleId),
-    /// Another number of bytes than was asked for.
+    /// The store returned a different number of bytes than requested.
     #[error("bundle {id} ended after {found} bytes; expected {expected}")]
     Length {
-        /// The bundle.
         id: BundleId,
-        /// Bytes asked for.
         expected: u64,
-        /// Bytes that came.
         found: u64,
     },
-    /// Larger than anything of its kind that this program would hold in memory.
+    /// The bundle is too large to hold in memory.
     #[error("the {kind} bundle {id} has {bytes} bytes, which exceeds the limit of {limit}")]
     TooLarge {
-        /// The bundle.
         id: BundleId,
-        /// Its kind.
         kind: &'static str,
-        /// Its length.
         bytes: u64,
-        /// The limit.
         limit: u64,
     },
-    /// The exported file.
+    /// An error from an export file.
     #[error(transparent)]
     Export(#[from] ExportError),
 }
 
 impl StoreError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -358,26 +333,26 @@ impl StoreError {
     }
 }
 
-/// One recovery point, wherever it is stored.
+/// Read access to one backup, wherever it is stored.
 pub trait PointStore: Send + Sync + 'static {
-    /// What is said of the point.
+    /// Returns the backup's metadata.
     fn point(&self) -> &PointInfo;
 
-    /// What the store says of newer points.
+    /// Returns the store's claim about newer backups.
     fn offered_as(&self) -> Offered;
 
-    /// Whether the store says that it is a restore's safety file.
+    /// Returns whether the store claims to hold a safety file.
     fn is_safety_file(&self) -> bool {
         false
     }
 
-    /// Bundles of which some bytes are known to be lost. What of them is whole can be read.
+    /// Returns the bundles that are known to be damaged. Their intact parts can still be read.
     fn damaged(&self) -> &BTreeSet<BundleId> {
         static NONE: BTreeSet<BundleId> = BTreeSet::new();
         &NONE
     }
 
-    /// Streams `length` bytes of a bundle from `offset` on; 0: to its end.
+    /// Streams `length` bytes of a bundle, starting at `offset`. A length of 0 reads to the end.
     fn read(
         &self,
         bundle: BundleId,
@@ -385,30 +360,33 @@ pub trait PointStore: Send + Sync + 'static {
         length: u64,
     ) -> BoxStream<'_, Result<Bytes, StoreError>>;
 
-    /// Says that bytes of this bundle were damaged, so that another copy is read next time, and
-    /// the damaged one is repaired where that is possible.
+    /// Reports that a bundle was damaged, so that the next read uses another copy and the damaged
+    /// one is repaired if possible.
     fn suspect(&self, bundle: BundleId) -> BoxFuture<'_, ()>;
 
-    /// Has nobody delete the point before a moment of the fleet's time. Only a fleet can.
+    /// Protects the backup from deletion until the given log time. Only coordinators support this.
     fn hold(&self, _until: LogTime) -> BoxFuture<'_, Result<(), StoreError>> {
         let refused =
             ApiError::new(Code::InvalidArgument, "only backups stored by coordinators can be held");
         Box::pin(async move { Err(refused.into()) })
     }
 
-    /// Says that reading is over. Once is enough; more does no harm.
+    /// Signals that reading has finished. Idempotent.
     fn end(&self) -> BoxFuture<'_, ()>;
 }
 
-/// A store that many may hold.
+/// A shared handle to a store.
 pub type SharedStore = Arc<dyn PointStore>;
 
-/// A copy that rotted since its coordinator verified it is read from another one.
+/// Maximum number of copies to try. A copy may have been corrupted since its coordinator last
+/// verified it.
 pub(crate) const COPIES_TRIED_MAX: u32 = 3;
-/// Longest manifest, key bundle or wraps file that is held in memory: some million items.
+/// Maximum size of a manifest, key bundle or wrapped keys file held in memory, enough for a few
+/// million items.
 const MEMORY_BYTES_MAX: u64 = 512 << 20;
 
-/// Reads a small bundle of the same cluster that the store's point does not need, and so does not list.
+/// Reads a small bundle of the same cluster that the store's backup does not need, and so does not
+/// list.
 pub(crate) async fn read_whole(
     store: &dyn PointStore,
     id: BundleId,
@@ -424,7 +402,7 @@ pub(crate) async fn read_whole(
                 return Err(StoreError::TooLarge { id, kind: "unlisted", bytes, limit });
             }
         }
-        // Whoever opens it says what is wrong with it, if no copy is good.
+        // If no copy is intact, decryption reports the error.
         if BundleId::of(&found) == id || tries == COPIES_TRIED_MAX {
             return Ok(found);
         }
@@ -435,7 +413,7 @@ pub(crate) async fn read_whole(
     }
 }
 
-/// Reads a small bundle whole.
+/// Reads a small bundle into memory.
 pub async fn read_small(
     store: &dyn PointStore,
     id: BundleId,
@@ -455,6 +433,6 @@ pub async fn read_small(
         store.suspect(id).await;
         found = read_all(store, id, 0, bytes).await?;
     }
-    // Whoever opens it says what is wrong with it, if no copy is good.
+    // If no copy is intact, decryption reports the error.
     Ok(found)
 }

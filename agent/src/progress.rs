@@ -1,39 +1,38 @@
-//! What a running backup, restore, export or check tells whoever waits for it. Numbers only: no
-//! names or paths, so that any listener may log it.
+//! Progress reporting for backups, restores, exports and verification. Events contain only numbers,
+//! and no names or paths, so any listener may log them.
 
 use std::sync::Weak;
 
-/// What is being done.
+/// The current phase of an operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Phase {
-    /// Another backup runs, and this one comes after it.
+    /// Waiting for another backup to finish.
     Waiting,
-    /// Looking at what is there.
+    /// Listing the existing items.
     Scanning,
-    /// Reading, compressing and sealing.
+    /// Reading, compressing and encrypting.
     Sealing,
-    /// Sending to the fleet.
+    /// Uploading to the coordinators.
     Uploading,
-    /// Waiting for the fleet's acknowledgement.
+    /// Waiting for the coordinators' acknowledgement.
     Committing,
-    /// Fetching and opening.
+    /// Fetching and decrypting.
     Reading,
-    /// Making the safety file.
+    /// Writing the safety file.
     Safety,
     /// Writing to the target.
     Restoring,
     /// Comparing the target with the manifest.
     Comparing,
-    /// Checking bundles.
+    /// Verifying bundles.
     Verifying,
     /// Writing an export file.
     Exporting,
-    /// Over.
     Done,
 }
 
 impl Phase {
-    /// The word in the protocol, in JSON and on progress bars.
+    /// Returns the name used in the protocol, in JSON and on progress bars.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -53,40 +52,39 @@ impl Phase {
     }
 }
 
-/// How far it is. Totals are zero as long as they are unknown.
+/// A progress update. Totals are zero while they are unknown.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ProgressEvent {
-    /// What is being done.
     pub phase: Phase,
-    /// Items seen or done.
+    /// Number of items seen or processed.
     pub items: u64,
-    /// Of them, those that differ from the point before, or that are to be written.
+    /// Number of those items that differ from the previous backup or must be written.
     pub items_changed: u64,
-    /// Bytes done in this phase.
+    /// Bytes processed in this phase.
     pub bytes_done: u64,
-    /// Bytes to do in this phase.
+    /// Total bytes in this phase.
     pub bytes_total: u64,
 }
 
 impl ProgressEvent {
-    /// The beginning of a phase, with nothing known yet.
+    /// Creates the first event of a phase, with all counters at zero.
     #[must_use]
     pub const fn begin(phase: Phase) -> Self {
         Self { phase, items: 0, items_changed: 0, bytes_done: 0, bytes_total: 0 }
     }
 }
 
-/// Listens to progress. Called often and from any thread; must not block.
+/// A progress listener. It is called frequently and from any thread, and must not block.
 pub trait Progress: Send + Sync + 'static {
-    /// Something moved on.
+    /// Reports progress.
     fn on(&self, event: ProgressEvent);
 
-    /// Nothing moves on until a source is ready; the next event ends that.
+    /// Reports that the operation is waiting for a source to become ready. The next event ends the
+    /// wait.
     fn waits(&self, _why: &str) {}
 }
 
-/// Tells whoever listens for as long as somebody else holds on to them: work that nobody waits for any more keeps
-/// nobody listening.
+/// Forwards events only while the listener is alive, so that abandoned work does not keep it alive.
 impl Progress for Weak<dyn Progress> {
     fn on(&self, event: ProgressEvent) {
         self.upgrade().inspect(|progress| progress.on(event));
@@ -97,7 +95,7 @@ impl Progress for Weak<dyn Progress> {
     }
 }
 
-/// Nobody listens.
+/// A listener that discards all events.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct NoProgress;
 

@@ -1,5 +1,5 @@
-//! A certificate that somebody else puts into the agent's files, as `strongroom agent enroll` does after a
-//! revocation or a long outage: the running agent shows it from then on.
+//! Hot-reloads the agent's certificate when another process replaces its files, as
+//! `strongroom agent enroll` does after a revocation or a long outage.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,14 +13,15 @@ use tokio::sync::Notify;
 
 const LOOK: Duration = Duration::from_secs(3);
 
-/// The certificate in a file; none where it cannot be read.
+/// Reads the first certificate in a file, or returns `None` if it is unreadable.
 fn certificate_in(path: &Path) -> Option<Vec<u8>> {
     let pem = InputLimit::PEM.read(path).ok()?;
     certificates_of(&pem).ok()?.first().map(|der| der.to_vec())
 }
 
-/// Follows the files. Returns when they hold the certificate of another cluster, with which the agent has to
-/// begin anew. `taken_over` wakes whoever waits to be let in.
+/// Watches the certificate files. Returns when they hold another cluster's certificate, which
+/// requires the agent to start over. `taken_over` is notified after each reload, to wake a task
+/// that is waiting for access.
 pub(crate) async fn follow(
     env: &Env,
     files: &TlsFiles,
@@ -34,7 +35,8 @@ pub(crate) async fn follow(
         let path = files.certificate.clone();
         let found = env.blocking("check the certificate", move || certificate_in(&path)).await;
         let found = found.ok().flatten().filter(|found| *found != tls.certificate());
-        // The agent's own renewal, and others, write it a moment before its key.
+        // Wait until the certificate is stable, because renewal and other writers write it shortly
+        // before its key.
         let is_settled = found.is_some() && found == new;
         new = found;
         if !is_settled {

@@ -1,10 +1,11 @@
-//! From a recovery point back to where it came from, or into a directory: one plan for all targets
-//! first, printed and checked; then what would be overwritten is kept; then everything is written,
-//! target by target; then it is compared with the point. A restore that was interrupted is simply
-//! started again: what is already equal is left alone.
+//! Restores a backup to its original location or into a directory.
 //!
-//! This knows no kind of target. Each is beside its source: `sources/directory/restore.rs`,
-//! `sources/kubernetes/restore.rs`.
+//! A restore first builds one plan for all targets, which is printed and checked. It then saves any
+//! data that it would overwrite, writes each target in turn, and compares the result with the
+//! backup. An interrupted restore can be rerun, because items that are already equal are skipped.
+//!
+//! This module is independent of the target kinds. Each is implemented next to its source, as in
+//! `sources/directory/restore.rs` and `sources/kubernetes/restore.rs`.
 
 mod choice;
 mod contents;
@@ -29,19 +30,18 @@ pub use report::{ItemReport, Kept, Outcome, Report};
 pub(crate) use safety::{SafetyFile, hold, is_safety_manifest};
 pub use target::{Fence, Fit, Part, Request, Run, Step, Target};
 
-/// Everything that a restore will do, at all of its targets.
+/// The plan of a restore across all of its targets.
 pub struct Plan<'p> {
     parts: Vec<Box<dyn Part + 'p>>,
     sources: BTreeSet<String>,
 }
 
 impl<'p> Plan<'p> {
-    /// Looks at every target, in the order in which they will be restored, and decides what to do with
-    /// every chosen item. Changes nothing.
+    /// Inspects every target in restore order, and decides the action for every selected item.
+    /// Changes nothing.
     ///
-    /// # Errors
-    /// When nothing matches, or nothing for one of the targets; when one of them does not know the
-    /// policy, or cannot be looked at. Conflicts are part of the plan.
+    /// Fails if nothing matches for one of the targets, or if a target does not support the
+    /// conflict policy or cannot be inspected. Conflicts are part of the plan, not errors.
     pub async fn make(
         point: &'p OpenedPoint,
         request: &Request,
@@ -58,7 +58,7 @@ impl<'p> Plan<'p> {
             let mut request = request.clone();
             request.choice.sources = (!is_all).then_some(share);
             match target.plan(point, request).await {
-                // Parents and dependencies alone are not what a filter asked for.
+                // Parents and dependencies alone do not count as a match for a filter.
                 Ok(part) if is_whole || part.planned().any(|planned| !planned.is_companion) => {
                     parts.push(part);
                 }
@@ -73,35 +73,36 @@ impl<'p> Plan<'p> {
         }
     }
 
-    /// The plan of parts that were planned one by one.
+    /// Builds a plan from separately planned parts.
     #[must_use]
     pub fn of(parts: Vec<Box<dyn Part + 'p>>) -> Self {
         Self { parts, sources: BTreeSet::new() }
     }
 
-    /// What each target does, in the order in which they are restored.
+    /// Returns each target's part of the plan, in restore order.
     pub fn parts(&self) -> impl ExactSizeIterator<Item = &(dyn Part + 'p)> {
         self.parts.iter().map(|part| &**part)
     }
 
-    /// The same, for who has more to give them before the plan is shown.
+    /// Returns the parts mutably, so that the caller can extend them before the plan is shown.
     pub fn parts_mut(&mut self) -> impl Iterator<Item = &mut Box<dyn Part + 'p>> {
         self.parts.iter_mut()
     }
 
-    /// The sources whose items come back.
+    /// Returns the sources whose items are restored.
     #[must_use]
     pub const fn sources(&self) -> &BTreeSet<String> {
         &self.sources
     }
 
-    /// Whether a newer point in the fleet could hold what is about to be overwritten.
+    /// Returns whether a newer backup on the coordinators could hold the data that is about to be
+    /// overwritten.
     #[must_use]
     pub fn needs_point(&self) -> bool {
         self.overwritten_live().next().is_some()
     }
 
-    /// Whether this one does.
+    /// Returns whether `newest` holds the data that is about to be overwritten.
     #[must_use]
     pub fn is_kept_in(&self, newest: &OpenedPoint) -> bool {
         self.overwritten_live().all(|part| part.is_kept_in(newest))
@@ -111,10 +112,7 @@ impl<'p> Plan<'p> {
         self.parts().filter(|part| part.is_live() && overwrites(*part))
     }
 
-    /// Has each target that can do so try everything and keep nothing.
-    ///
-    /// # Errors
-    /// When a target cannot be asked.
+    /// Performs a dry run on each target that supports one.
     pub async fn rehearse(&mut self, run: &Run<'_>) -> Result<Vec<Option<Report>>, RestoreError> {
         let mut reports = Vec::with_capacity(self.parts.len());
         for part in &mut self.parts {
@@ -123,12 +121,11 @@ impl<'p> Plan<'p> {
         Ok(reports)
     }
 
-    /// Carries the plan out: a report for each part.
+    /// Executes the plan and returns a report for each part.
     ///
-    /// # Errors
-    /// [`RestoreError::Conflicts`] before anything is touched anywhere; whatever kept something from being
-    /// kept, before anything is overwritten; whatever kept a target from being written. What happened to
-    /// single items is in the reports.
+    /// Returns [`RestoreError::Conflicts`] before any target is modified, and fails before
+    /// overwriting anything if the existing data cannot be saved. A failure to write a target is an
+    /// error, but failures of individual items are in the reports.
     pub async fn execute(&mut self, run: &Run<'_>) -> Result<Vec<Report>, RestoreError> {
         self.refuse_conflicts()?;
         if self.parts().any(overwrites) {
@@ -149,7 +146,7 @@ impl<'p> Plan<'p> {
         let mut reports = Vec::with_capacity(applied);
         for (part, kept) in self.parts.iter_mut().take(applied).zip(&kept) {
             match part.compare(run).await {
-                // A target that was not there before could keep nothing until it was.
+                // A target that did not exist yet could save its data only after it was created.
                 Ok(report) => reports
                     .push((part.to(), Report { kept: kept.clone().or(report.kept), ..report })),
                 Err(error) => failure = failure.or(Some(error)),
@@ -159,7 +156,7 @@ impl<'p> Plan<'p> {
             run.progress.on(ProgressEvent::begin(Phase::Done));
             return Ok(reports.into_iter().map(|(_, report)| report).collect());
         };
-        // From here on people need to know what is where, however it ended.
+        // After a failure, the user needs to know what was saved and which targets were restored.
         let kept: Vec<Kept> = kept.into_iter().flatten().collect();
         let equal = reports.into_iter().filter(|(_, report)| report.problem().is_none());
         let equal: Vec<String> = equal.map(|(to, _)| to).collect();
@@ -174,7 +171,7 @@ impl<'p> Plan<'p> {
         for part in self.parts() {
             for planned in part.planned().filter(|planned| planned.action == Action::Conflict) {
                 count += 1;
-                // What no policy helps against is what people need to know.
+                // Prefer an example that no conflict policy can resolve.
                 if first.as_ref().is_none_or(|(is_fixed, _)| planned.is_fixed && !is_fixed) {
                     let example = format!("{} ({})", part.place(planned.path), planned.reason);
                     first = Some((planned.is_fixed, example));
@@ -188,10 +185,7 @@ impl<'p> Plan<'p> {
     }
 }
 
-/// Refuses a policy that one of the targets does not know.
-///
-/// # Errors
-/// [`RestoreError::UnknownPolicy`].
+/// Returns [`RestoreError::UnknownPolicy`] if a target does not support the conflict policy.
 pub fn check_policy(policy: Policy, targets: &[Box<dyn Target>]) -> Result<(), RestoreError> {
     match targets.iter().find(|target| !target.knows(policy)) {
         Some(target) => Err(RestoreError::UnknownPolicy { policy, target: target.kind() }),

@@ -1,7 +1,9 @@
-//! The running agent: keys, session and local socket, from start to graceful stop. Whatever keeps it
-//! from its fleet may pass, or be mended by somebody elsewhere, and an agent that had ended over it would
-//! back up nothing from then on: so it waits and says why. It stops by itself only where going on would do
-//! harm, or its own config contradicts itself.
+//! The agent's lifecycle: loads keys, opens the coordinator session, serves the local socket and
+//! shuts down gracefully.
+//!
+//! A failure to reach the coordinators may be transient or be fixed elsewhere, and an agent that
+//! exited would take no more backups. The agent therefore logs the cause and retries. It exits on
+//! its own only if continuing would be harmful or its configuration is inconsistent.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,44 +33,38 @@ const SESSION_DELAY_MAX: Duration = Duration::from_secs(30);
 const REFUSED_DELAY_MAX: Duration = Duration::from_secs(120);
 const HELD_DELAY: Duration = Duration::from_secs(3);
 
-/// Why an agent does not run.
+/// An error that prevents the agent from starting or continuing.
 #[derive(Debug, thiserror::Error)]
 pub enum AgentError {
-    /// Its directory or a key file.
+    /// The state directory or a key file is unusable.
     #[error(transparent)]
     Home(#[from] HomeError),
-    /// Certificates, or the addresses of coordinators.
+    /// The certificates or coordinator addresses are unusable.
     #[error(transparent)]
     Api(#[from] ApiError),
-    /// The local socket.
+    /// The local socket is unusable.
     #[error(transparent)]
     Socket(#[from] SocketError),
-    /// Serving the local socket ended.
     #[error("the local socket {} stopped serving: {source}", crate::shown::path(path))]
     Serve {
-        /// The socket.
         path: PathBuf,
-        /// Why.
         source: tonic::transport::Error,
     },
-    /// `/metrics` cannot be served.
     #[error("cannot serve metrics at {address}: {source}")]
     Metrics {
-        /// Where.
         address: std::net::SocketAddr,
-        /// Why.
         source: metrics_exporter_prometheus::BuildError,
     },
-    /// Somebody enrolled it as the agent of another cluster of this name.
+    /// The agent was re-enrolled for a different cluster with the same name.
     #[error("the agent's new certificate is for a re-registered cluster: restart the agent")]
     Registered,
-    /// It may not go on.
+    /// The agent must not continue.
     #[error("the agent is stopping: {0}")]
     Fatal(#[source] BackupError),
 }
 
 impl AgentError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -76,27 +72,29 @@ impl AgentError {
             Self::Api(error) => error.code(),
             Self::Socket(error) => crate::home::io_code(&error.source),
             Self::Serve { .. } | Self::Metrics { .. } => Code::LocalIo,
-            // What watches over it starts it again.
+            // The supervisor is expected to restart the agent.
             Self::Registered => Code::Unavailable,
             Self::Fatal(error) => error.code(),
         }
     }
 }
 
-/// Name of the file of coordinators that the fleet told of, in the state directory.
+/// File in the state directory that caches the coordinator addresses learned from the control
+/// plane.
 const COORDINATORS: &str = "coordinators.met";
 
-/// Runs an agent until `shutdown`. A backup that runs then is interrupted: nothing of it counts.
+/// Runs an agent until `shutdown` is cancelled. A backup in progress is then interrupted and
+/// discarded.
 ///
 /// # Errors
-/// When keys, certificates, directory or socket cannot be used, a newer agent of the cluster is active, or
-/// the certificate is not that of the config's cluster.
+/// Fails if the keys, certificates, state directory or socket are unusable, a newer agent is active
+/// for the cluster, or the certificate does not belong to the configured cluster.
 pub fn run(
     config: Config,
     env: Env,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, Result<(), AgentError>> {
-    // Boxed, so that all of it is compiled here, and not once more by whoever runs one.
+    // Box the future so that it is compiled once here, and not again in each caller.
     Box::pin(serve(config, env, shutdown))
 }
 
@@ -166,22 +164,22 @@ async fn serve(config: Config, env: Env, shutdown: CancellationToken) -> Result<
             () = certified => Err(AgentError::Registered),
             () = stop.cancelled() => Ok(()),
         };
-        // An agent that may not go on stops serving too.
+        // A fatal error also stops the local server.
         stop.cancel();
         ended
     };
     let (served, watched) = futures::join!(serving, watching);
     service.close().await;
     attendance.leave().await;
-    // Only the name: the next agent replaces what is left of a socket.
+    // Ignore errors: the next agent replaces a stale socket file.
     let _ = std::fs::remove_file(&socket);
     tracing::info!("agent_stopped");
     watched?;
     served.map_err(|source| AgentError::Serve { path: socket, source })
 }
 
-/// Opens the agent's directory. Where the store secret is a Secret whose API server does not answer or does
-/// not let the agent in yet, it is waited for; `None` when the agent is stopped meanwhile.
+/// Opens the state directory. If the cluster key is in a Kubernetes Secret, retries while the API
+/// server is unavailable or denies access. Returns `None` if the agent shuts down first.
 async fn open_home(
     config: &Config,
     env: &Env,
@@ -209,19 +207,22 @@ async fn open_home(
     }
 }
 
-/// Of what an API server refuses: rights are given, and tokens renewed, while the agent runs.
+/// Returns whether an API server error may be transient. Permissions can be granted and tokens
+/// renewed while the agent runs.
 const fn may_pass(code: Code) -> bool {
     code.is_retryable() || matches!(code, Code::Unauthenticated | Code::PermissionDenied)
 }
 
-/// Whether neither time nor anybody elsewhere can mend it.
+/// Returns whether the error is permanent, so that neither a retry nor a change elsewhere can fix
+/// it.
 fn is_final(error: &BackupError) -> bool {
-    // A newer agent of the cluster is active, or certificate and config are of two clusters.
+    // A newer agent is active for the cluster, or the certificate and the configuration name
+    // different clusters.
     error.code() == Code::StaleEpoch || matches!(error, BackupError::OtherCluster { .. })
 }
 
-/// Opens the session once the fleet lets it; later failures are each backup's to mend. Returns only what the
-/// agent may not go on after.
+/// Retries until the session is open. Each backup handles later session failures itself. Returns
+/// only on a fatal error.
 async fn keep_session(service: &Local, env: &Env, taken_over: &Notify) -> BackupError {
     let waits = Waits::new("fleet", env.clock.clone());
     let mut delays = pauses(SESSION_DELAY_MIN, SESSION_DELAY_MAX);
@@ -232,7 +233,7 @@ async fn keep_session(service: &Local, env: &Env, taken_over: &Notify) -> Backup
                 waits.is_over();
                 return std::future::pending().await;
             }
-            // Told by whoever asked, and over as soon as the other one has ended.
+            // The error has already been reported, and clears as soon as the other agent exits.
             Err(BackupError::Held(_)) => {
                 tokio::time::sleep(HELD_DELAY).await;
                 continue;
@@ -241,7 +242,8 @@ async fn keep_session(service: &Local, env: &Env, taken_over: &Notify) -> Backup
             Err(error) => {
                 waits.failed(error.code(), &error);
                 let delay = match error.code() {
-                    // Each try is an entry of the fleet's audit log, and a new certificate is noticed.
+                    // Back off further, because each attempt adds an audit event. A new certificate
+                    // ends the wait early.
                     Code::Unauthenticated | Code::PermissionDenied => delays_refused.next(),
                     _ => delays.next(),
                 };

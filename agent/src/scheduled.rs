@@ -1,6 +1,9 @@
-//! Backups by schedule, and whatever that says the first one of each source, and one after its table in the
-//! config changed. Each cluster has its own moment within the time that the config allows, so that a fleet does not back up in one second.
-//! What was missed while the agent did not run is made up for once.
+//! Runs scheduled backups.
+//!
+//! Independently of the schedule, a source is also backed up once initially and after its
+//! configuration changes. Each cluster has a fixed offset within the configured jitter, so that the
+//! clusters of a fleet do not all start at once. Runs missed while the agent was down result in one
+//! catch-up backup.
 
 mod nothing_due;
 
@@ -19,29 +22,29 @@ use crate::local::Local;
 
 pub(crate) use nothing_due::finding as nothing_due;
 
-/// A clock may be set meanwhile: nobody sleeps for longer than this.
+/// Maximum sleep between schedule checks, because the wall clock can change.
 const LOOK_MAX: Duration = Duration::from_secs(30);
-/// After a backup that failed.
+/// Retry delay after a failed backup.
 const PAUSE: Duration = Duration::from_secs(60);
-/// The pause is doubled while a source stays out of reach, up to this: each try makes a point.
+/// Maximum retry delay. The delay doubles while a source is unreachable, because each attempt
+/// creates a backup.
 const PAUSE_MAX: Duration = Duration::from_secs(3600);
 const UNPROVED_MAX: Duration = Duration::from_secs(240);
-/// While there is no session yet.
+/// Polling interval while there is no session.
 const PAUSE_SHORT: Duration = Duration::from_secs(1);
-/// So long the first backup is left to the watches, where there are any: they make it as soon as they know
-/// the cluster. One that cannot be reached must not keep the other sources from being backed up.
+/// Time allowed for the watches, if any, to trigger the first backup once they have synced. The
+/// limit prevents an unreachable cluster from blocking backups of the other sources.
 const WATCHES_MILLIS: u64 = 60_000;
 
-/// How long after the schedule's times this cluster's backups are made: always the same, below
-/// `jitter_millis`. Pure.
+/// Returns the cluster's fixed offset from the scheduled times, which is less than `jitter_millis`.
 fn delay_millis(cluster: ClusterId, jitter_millis: u64) -> u64 {
-    // Its id is random: a part of it is as good as any hash.
+    // The cluster ID is random, so its first bytes serve as a hash.
     let bytes: [u8; 8] = std::array::from_fn(|place| cluster.as_bytes()[place]);
     u64::from_le_bytes(bytes) % jitter_millis.max(1)
 }
 
-/// The time of the schedule whose backup is due, by the last that was made for one. However many
-/// were missed, it is one. Pure.
+/// Returns the scheduled time for which a backup is due, given the time of the last completed run.
+/// Any number of missed runs result in one backup.
 fn due(
     schedule: &Schedule,
     delay_millis: u64,
@@ -49,12 +52,13 @@ fn due(
     made: Option<LogTime>,
 ) -> Option<LogTime> {
     let shifted = LogTime::from_millis(now.as_millis().saturating_sub(delay_millis));
-    // One that was made in the future was made by a clock that was ahead: nobody knows when.
+    // Ignore a time in the future. It came from a clock that was ahead, so the real time is
+    // unknown.
     let made = made.filter(|made| *made <= now);
     schedule.last(shifted).filter(|time| made.is_none_or(|made| made < *time))
 }
 
-/// Makes backups as they are due. Returns only what the agent may not go on after.
+/// Runs backups as they become due. Returns only on a fatal error.
 pub(crate) async fn keep(service: &Local, config: &Config, env: &Env) -> BackupError {
     if let Some(finding) = nothing_due(config) {
         tracing::warn!(remedy = finding.remedy, "{}", finding.message);
@@ -79,7 +83,7 @@ async fn keep_on(service: &Local, config: &Config, env: &Env) -> Result<Infallib
         + if nothing_due::follows_any(config) { WATCHES_MILLIS } else { 0 };
     let mut made = read(env, file.clone()).await;
     let mut pause = PAUSE;
-    // The time whose backup is not whole yet.
+    // The scheduled time whose backup has not completed yet.
     let mut owed = None;
     loop {
         let now = env.clock.now();
@@ -90,8 +94,8 @@ async fn keep_on(service: &Local, config: &Config, env: &Env) -> Result<Infallib
         owed = by_schedule.or(owed).or(is_first.then_some(now));
         if let Some(time) = owed {
             match service.back_up_all().await {
-                // The others are in a point; this one is tried again. What cannot be read may be so for good, and is
-                // tried three times.
+                // The other sources were backed up; retry for the rest. An incomplete source may be
+                // permanently unreadable, so it is retried only three times.
                 Ok(point)
                     if failed_sources(&point).next().is_some()
                         || unproved_sources(&point).next().is_some() && pause <= UNPROVED_MAX =>
@@ -103,9 +107,9 @@ async fn keep_on(service: &Local, config: &Config, env: &Env) -> Result<Infallib
                     (made, owed, pause) = (Some(time), None, PAUSE);
                     write(env, file.clone(), time).await;
                 }
-                // A newer agent of the cluster is active.
+                // A newer agent is active for the cluster.
                 Err(error) if error.code() == Code::StaleEpoch => return Err(error),
-                // Told by whoever made the backup.
+                // The backup has already logged the error.
                 Err(_) => tokio::time::sleep(PAUSE).await,
             }
             continue;
@@ -120,7 +124,8 @@ fn wait_millis(backups: &BackupsConfig, delay: u64, now: LogTime) -> Option<u64>
     backups.schedule.next(shifted).map(|next| next.millis_since(shifted))
 }
 
-/// For which time the last backup was made. One that cannot be read costs a backup more.
+/// Reads the scheduled time of the last completed run. An unreadable file only causes one extra
+/// backup.
 async fn read(env: &Env, file: PathBuf) -> Option<LogTime> {
     let text = env.blocking("read schedule state", move || std::fs::read_to_string(file)).await;
     text.ok()?.ok()?.trim().parse().ok().map(LogTime::from_millis)
@@ -152,13 +157,13 @@ mod tests {
             ("2026-11-21T01:29:59Z", 0, Some("2026-11-20T01:30:00Z"), None),
             ("2026-11-21T01:30:00Z", 0, Some("2026-11-20T01:30:00Z"), Some(today)),
             ("2026-11-21T09:00:00Z", 0, Some("2026-11-21T01:30:00Z"), None),
-            // A week was missed, or it never ran.
+            // A week of runs was missed, or there was no previous run.
             ("2026-11-21T09:00:00Z", 0, Some("2026-11-14T01:30:00Z"), Some(today)),
             ("2026-11-21T09:00:00Z", 0, None, Some(today)),
-            // This cluster's own moment.
+            // The cluster's jitter offset applies.
             ("2026-11-21T01:39:59Z", 10, Some("2026-11-20T01:30:00Z"), None),
             ("2026-11-21T01:40:00Z", 10, Some("2026-11-20T01:30:00Z"), Some(today)),
-            // A clock that was ahead makes one more, and not none for as long.
+            // A clock that was ahead causes one extra backup instead of suspending backups.
             ("2026-11-21T09:00:00Z", 0, Some("2026-11-22T01:30:00Z"), Some(today)),
         ] {
             let found = due(&schedule, delay_minutes * 60_000, at(now), made.map(at));

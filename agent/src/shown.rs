@@ -1,14 +1,15 @@
-//! Text that somebody else chose, as a person may see it: names of files, paths, what a fleet or a
-//! file says of itself. It must not drive a terminal, add lines of its own, or turn the direction
-//! of writing so that one name looks like another. Every error of this package shows paths so, and
-//! so does the CLI.
+//! Escapes untrusted text for display, such as file names, paths and strings from coordinators or
+//! files.
+//!
+//! The text must not be able to control the terminal, inject lines, or change the text direction so
+//! that one name looks like another. All errors in this crate, and the CLI, display paths this way.
 
 use std::path::Path;
 
-/// Whether a character would do something other than be seen.
+/// Returns whether the character affects the display instead of being printed.
 const fn acts(c: char) -> bool {
-    // Control characters; line and paragraph separators; marks, embeddings, overrides and isolates
-    // of direction.
+    // Control characters, line and paragraph separators, and bidirectional marks, embeddings,
+    // overrides and isolates.
     matches!(
         c,
         '\u{0}'..='\u{1f}'
@@ -20,20 +21,20 @@ const fn acts(c: char) -> bool {
     )
 }
 
-/// The text on one line, with whatever would act written as an escape.
+/// Returns the text on one line, with unsafe characters escaped.
 #[must_use]
 pub fn plain(text: &str) -> String {
     escaped(text, |c| acts(c).then(|| c.escape_default().to_string()))
 }
 
-/// The same for text of several lines: its line ends stay.
+/// Escapes unsafe characters but keeps newlines.
 #[must_use]
 pub fn plain_lines(text: &str) -> String {
     escaped(text, |c| (acts(c) && c != '\n').then(|| c.escape_default().to_string()))
 }
 
-/// JSON text with the same value, in which nothing acts. What JSON itself does not escape of it can
-/// stand within strings only.
+/// Escapes unsafe characters in JSON text without changing its value. The unsafe characters that
+/// JSON leaves unescaped can occur only inside strings.
 #[must_use]
 pub fn plain_json(text: &str) -> String {
     escaped(text, |c| (acts(c) && c != '\n').then(|| format!("\\u{:04x}", u32::from(c))))
@@ -53,7 +54,7 @@ fn escaped(text: &str, escape: impl Fn(char) -> Option<String>) -> String {
     shown
 }
 
-/// A path for people; what of it is not UTF-8 is replaced.
+/// Formats a path for display. Invalid UTF-8 is replaced.
 #[must_use]
 pub fn path(path: impl AsRef<Path>) -> String {
     plain(&path.as_ref().to_string_lossy())
@@ -70,10 +71,10 @@ mod tests {
             ("a\nb", "a\\nb", "a\nb", "a\nb"),
             ("a\r\tb", "a\\r\\tb", "a\\r\\tb", "a\\u000d\\u0009b"),
             ("\u{1b}[2J", "\\u{1b}[2J", "\\u{1b}[2J", "\\u001b[2J"),
-            // The one-byte form of the same beginning, and delete: JSON leaves both as they are.
+            // The single-byte CSI and DEL, which JSON does not escape.
             ("\u{9b}2J\u{7f}", "\\u{9b}2J\\u{7f}", "\\u{9b}2J\\u{7f}", "\\u009b2J\\u007f"),
             ("\u{0}\u{7}", "\\u{0}\\u{7}", "\\u{0}\\u{7}", "\\u0000\\u0007"),
-            // "exe.txt" that is none.
+            // A right-to-left override makes this look like "exe.txt".
             ("\u{202e}txt.exe", "\\u{202e}txt.exe", "\\u{202e}txt.exe", "\\u202etxt.exe"),
             ("a\u{2028}b", "a\\u{2028}b", "a\\u{2028}b", "a\\u2028b"),
         ] {

@@ -1,6 +1,8 @@
-//! What an agent collects from. All that is known of one kind of source is in its folder here, and
-//! the list of `KINDS` names it; nobody else asks of which kind a source is. Sources know nothing of
-//! keys, bundles or the fleet, and never say that they are complete without having looked.
+//! Backup sources: the `Source` trait and its implementations.
+//!
+//! Each kind of source is contained in its own module and registered in `KINDS`. No other code
+//! branches on the kind. Sources know nothing about keys, bundles or coordinators, and never report
+//! themselves complete without checking.
 
 pub mod command;
 pub mod consul;
@@ -36,7 +38,7 @@ pub(crate) use trouble::Extent;
 pub use trouble::{Details, Trouble};
 pub(crate) use unmatched::unmatched;
 
-/// Every kind of source.
+/// The registry of source kinds.
 pub(crate) const KINDS: [&Kind; 6] = [
     &directory::KIND,
     &kubernetes::KIND,
@@ -46,111 +48,104 @@ pub(crate) const KINDS: [&Kind; 6] = [
     &neuvector::KIND,
 ];
 
-/// Where an entry's content goes.
+/// The way in which an entry's content is stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Place {
-    /// Compressed into the config bundle.
+    /// Compressed, in the config bundle.
     Config,
-    /// Padded into the config bundle, so that its length tells little.
+    /// Padded, in the config bundle, so that the length reveals little.
     Secret,
-    /// Into the key bundle.
+    /// In the key bundle.
     KeyBundle,
 }
 
-/// What tells one state of an entry from another. Only its source knows what it is made of; two equal
-/// ones mean that nothing of the entry changed.
+/// An opaque, source-defined version of an entry. Equal versions mean that the entry is unchanged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Version([u8; Self::BYTES]);
 
 impl Version {
-    /// Its length.
+    /// Length in bytes.
     pub const BYTES: usize = 16;
 
-    /// As its source made it.
     #[must_use]
     pub const fn new(bytes: [u8; Self::BYTES]) -> Self {
         Self(bytes)
     }
 
-    /// Its bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; Self::BYTES] {
         &self.0
     }
 }
 
-/// What a file has beside its content, and what else becomes a file when it is restored into a
-/// directory.
+/// File attributes. Other kinds of entry use them when they are restored into a directory.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attributes {
-    /// Permission bits, without the kind.
+    /// Permission bits, without the file type.
     pub mode: u32,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
-    /// When the content changed.
+    /// Modification time.
     pub modified: FileTime,
 }
 
 impl Attributes {
-    /// Those of what is no file where it comes from: for its owner's eyes.
+    /// Owner-only attributes for entries that are not files at their source.
     pub const PRIVATE: Self =
         Self { mode: 0o600, uid: 0, gid: 0, modified: FileTime { seconds: 0, nanos: 0 } };
 }
 
-/// Entries of a source with the same number belong together, as a state and the keys that open it do: a
-/// point has all of them as they were read, or all as the last point has them, or none.
+/// Identifies entries of a source that must be stored together, such as a snapshot and the keys
+/// that decrypt it. A backup contains all of them as newly read, all of them from the previous
+/// backup, or none.
 pub type Bond = NonZeroU32;
 
-/// One restorable thing that a source listed.
+/// A restorable item listed by a source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Entry {
-    /// Path relative to the source's root, bytes; empty for the root itself.
+    /// Path relative to the source's root, as bytes. Empty for the root itself.
     pub path: Vec<u8>,
-    /// What it is.
     pub kind: ItemKind,
-    /// Bytes of content, as far as that is known before it is read; else 0.
+    /// Content size in bytes, or 0 if it is unknown before reading.
     pub size: u64,
-    /// As listed.
+    /// Attributes at the time of listing.
     pub attributes: Attributes,
-    /// `None`: nobody can tell whether it changed, and it is read each time.
+    /// If `None`, changes cannot be detected and the entry is read in every backup.
     pub version: Option<Version>,
-    /// Where its content goes.
+    /// How the content is stored.
     pub place: Place,
-    /// What it belongs together with.
+    /// The atomic group to which the entry belongs.
     pub bond: Option<Bond>,
 }
 
-/// Troubles with their paths, which are for the local log only (invariant K1).
+/// Issues with their paths. The paths are for the local log only (invariant K1).
 pub type Troubles = Vec<(Trouble, Vec<u8>)>;
 
-/// What there is to say of a source beside its entries.
+/// The result of listing a source, apart from its entries.
 #[derive(Debug, Default)]
 pub struct Listing {
-    /// What could not be listed.
+    /// Issues that occurred during listing.
     pub troubles: Troubles,
-    /// Of what nobody knows whether it is there: what the last point holds of it stays.
+    /// Paths that could not be listed. Their items are carried over from the previous backup.
     pub unknown: Unknown,
     /// Stored in the manifest: see [`bundle::SourceMetadata`]. Empty for most sources.
     pub metadata: Vec<u8>,
 }
 
-/// Paths at and below which nobody knows what there is. What cannot be asked for was not deleted.
+/// Subtrees whose contents are unknown. An item that cannot be listed is not treated as deleted.
 #[derive(Debug, Default)]
 pub struct Unknown {
     paths: BTreeSet<Vec<u8>>,
-    /// Paths below those that were listed all the same.
+    /// Paths inside the unknown subtrees that were listed successfully.
     listed: BTreeSet<Vec<u8>>,
 }
 
 impl Unknown {
-    /// Whether there are none.
     pub(crate) fn is_empty(&self) -> bool {
         self.paths.is_empty()
     }
 
-    /// Whether a path is at or below one; the nearest says so.
+    /// Returns whether the path is in an unknown subtree. The nearest recorded ancestor decides.
     pub(crate) fn covers(&self, path: &[u8]) -> bool {
         let says = |path: &[u8]| match (self.paths.contains(path), self.listed.contains(path)) {
             (true, _) => Some(true),
@@ -169,7 +164,7 @@ impl Unknown {
     }
 }
 
-/// The paths above one, the root last.
+/// Returns the ancestors of a path, ending with the root.
 pub(crate) fn above(path: &[u8]) -> impl Iterator<Item = &[u8]> {
     std::iter::successors(parent(path), |path| parent(path))
 }
@@ -180,14 +175,14 @@ fn parent(path: &[u8]) -> Option<&[u8]> {
 }
 
 impl Listing {
-    /// Notes a path of which nobody knows what is there, or below it.
+    /// Records a path as unreadable and its subtree as unknown.
     pub(crate) fn note_unknown(&mut self, path: Vec<u8>) {
         self.unknown.add(path.clone());
         self.troubles.push((Trouble::UNREADABLE, path));
     }
 }
 
-/// Why nothing of a source can be taken.
+/// An error that makes a whole source unreadable.
 #[derive(Debug, thiserror::Error)]
 #[error("{words}")]
 pub struct SourceError {
@@ -198,91 +193,87 @@ pub struct SourceError {
 }
 
 impl SourceError {
-    /// With what is wrong, in words that name the source.
+    /// Creates an error. The message should name the source.
     #[must_use]
     pub fn new(source: &str, code: Code, words: String) -> Self {
         Self { source_name: source.to_owned(), code, words, cause: None }
     }
 
-    /// The same with what people are told beside that it is out of reach.
+    /// Adds an issue to report in addition to the source being unreachable.
     pub(crate) fn because(self, cause: Option<Trouble>) -> Self {
         Self { cause, ..self }
     }
 
-    /// What people are told.
+    /// Returns the issues to report.
     pub(crate) fn troubles(&self) -> impl Iterator<Item = Trouble> {
         std::iter::once(Trouble::OUT_OF_REACH).chain(self.cause)
     }
 
-    /// It was listed, and then did not answer any more.
+    /// Creates the error for a source that stopped responding after it was listed.
     pub(crate) fn lost(source: &str) -> Self {
         let words = format!("the source {source} stopped responding");
         Self::new(source, Code::Unavailable, words)
     }
 
-    /// The label of the source that is out of reach.
+    /// Returns the name of the unreachable source.
     #[must_use]
     pub fn source_name(&self) -> &str {
         &self.source_name
     }
 
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         self.code
     }
 }
 
-/// Why one entry could not be read.
+/// An error reading one entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadError {
-    /// It is gone since it was listed, which is nobody's fault.
+    /// The entry was deleted after it was listed. This is not a failure.
     Vanished,
-    /// Its source knows why, and a person should.
+    /// The source identified an issue to report to the user.
     Because(Trouble),
-    /// It is there and cannot be read.
+    /// The entry exists but cannot be read.
     Unreadable(std::io::ErrorKind),
-    /// The source itself does not answer any more: nothing else of it can be read either.
+    /// The source stopped responding, so its other entries cannot be read either.
     OutOfReach,
 }
 
-/// An entry that is being read. What has no content has no pieces.
+/// A reader for one entry. An entry without content yields no pieces.
 pub trait Reading: Send {
-    /// The next piece of its content, `None` at the end. Whoever reads decides where to cut: best where
-    /// equal content is likely to begin again, for equal pieces are sealed once.
-    ///
-    /// # Errors
-    /// When reading fails.
+    /// Returns the next piece of content, or `None` at the end. The reader chooses the boundaries,
+    /// ideally where repeated content is likely to start, because equal pieces are deduplicated.
     fn piece(&mut self) -> Result<Option<PieceData>, ReadError>;
 
-    /// What it was, once all of its pieces were read.
+    /// Returns the entry's metadata after all pieces have been read.
     ///
-    /// # Errors
-    /// When it cannot be said, or is not whole: what was read counts for nothing then.
+    /// Fails if the metadata is unavailable or the content is incomplete. The pieces already read
+    /// are then discarded.
     fn end(&mut self) -> Result<End, ReadError>;
 }
 
-/// What an entry was when it was read.
+/// The metadata of an entry at the time it was read.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct End {
-    /// As of when it was read.
     pub attributes: Attributes,
-    /// What it may be compared with next time; `None`: it is to be read again.
+    /// The version to compare in the next backup. If `None`, the entry is read again.
     pub version: Option<Version>,
-    /// Where a symbolic link leads; empty for all else.
+    /// The target of a symbolic link. Empty for other kinds.
     pub link_target: Vec<u8>,
-    /// Names with the same number are one file.
+    /// Entries with the same number are hard links to one file.
     pub hard_link: Option<u64>,
     /// Extended attributes, sorted by name.
     pub xattrs: Vec<Xattr>,
-    /// What a person should know of it, though it was read.
+    /// An issue to report although the entry was read.
     pub trouble: Option<Trouble>,
-    /// Whether it changed while it was read: then it is read again.
+    /// Whether the entry changed while it was being read. If so, it is read again.
     pub has_changed: bool,
 }
 
 impl End {
-    /// Of something that is no file, and stood still.
+    /// Creates the metadata for an entry that is not a file and did not change during the read.
     #[must_use]
     pub const fn of(version: Option<Version>) -> Self {
         Self {
@@ -297,77 +288,74 @@ impl End {
     }
 }
 
-/// What a source says of itself after the reading.
+/// The result of a source's completeness check after reading.
 #[derive(Debug, Default)]
 pub struct Proof {
-    /// What keeps it from being complete.
+    /// Issues that make the source incomplete.
     pub troubles: Troubles,
-    /// Whether it lacks something that was there all the time: another backup follows at once.
+    /// Whether the backup missed something that existed throughout. If so, another backup starts
+    /// immediately.
     pub is_owed_another: bool,
 }
 
-/// What can be backed up. Blocking: run it off the async threads.
+/// A source of data to back up. The methods block, so do not call them on async threads.
 pub trait Source: Send + Sync {
-    /// The label in manifests.
+    /// Returns the name that identifies the source in manifests.
     fn name(&self) -> &str;
 
-    /// Looks at everything, reads nothing, and hands over each entry as it is found, in the order of paths.
+    /// Lists all entries in path order without reading their content, and passes each to `found`.
     ///
-    /// # Errors
-    /// When the source is out of reach; single entries are troubles of the listing.
+    /// Fails if the source is unreachable. Problems with individual entries are recorded as issues
+    /// in the listing.
     fn list(&self, found: &mut dyn FnMut(Entry)) -> Result<Listing, SourceError>;
 
-    /// Begins to read an entry that was listed.
-    ///
-    /// # Errors
-    /// When it is gone or cannot be read.
+    /// Opens a listed entry for reading.
     fn read(&self, entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError>;
 
-    /// Says, after everything that changed was read, whether that is what it is taken for. Only the source knows
-    /// what could have gone wrong meanwhile.
+    /// Checks, after all changed entries have been read, that the data is complete and consistent.
+    /// Only the source knows what can go wrong during a read.
     ///
-    /// # Errors
-    /// When nothing of what was read may count: the point has what the last one had.
+    /// On error, everything read is discarded and the backup keeps the source's items from the
+    /// previous backup.
     fn prove(&self) -> Result<Proof, SourceError> {
         Ok(Proof::default())
     }
 
-    /// Explains why reading failed, if the source knows more than its [`Trouble`] says. The text may contain item
-    /// names or secrets, so it must stay on this machine (invariant K1).
+    /// Explains why reading failed, if the source has more detail than its [`Trouble`]. The text
+    /// may contain item names or secrets, so it must stay on this machine (invariant K1).
     fn read_failure(&self) -> Option<String> {
         None
     }
 
-    /// Ends what still runs for it, before it returns: the backup is over, or was interrupted. In that case another
-    /// thread may be reading, and the program ends without waiting for that one. Waits for nothing.
+    /// Stops any work still running for the source when the backup ends or is interrupted. After an
+    /// interruption, another thread may still be reading, and the process exits without joining it.
+    /// Must not wait for anything.
     fn close(&self) {}
 
-    /// Whether the config takes what has this path.
+    /// Returns whether the configuration selects this path.
     fn chooses(&self, _path: &[u8]) -> bool {
         true
     }
 
-    /// The vendor's own sealing inside this source's data, where it has one under a fixed key.
+    /// Returns a detector for data that the vendor encrypts with a fixed key, if the source has
+    /// such data.
     fn fixed_key(&self) -> Option<&dyn FixedKey> {
         None
     }
 }
 
-/// All entries of a source, and what else it says.
-///
-/// # Errors
-/// When it is out of reach.
+/// Collects all entries of a source, together with its listing result.
 pub fn list_all(source: &dyn Source) -> Result<(Vec<Entry>, Listing), SourceError> {
     let mut entries = Vec::new();
     let listing = source.list(&mut |entry| entries.push(entry))?;
     Ok((entries, listing))
 }
 
-/// A vendor's sealing under a key that is the same everywhere, and so known to everybody: what is
-/// under it counts as clear text. The agent takes such content for secret and seals it under the
-/// cluster's keys, whatever the source said of the entry, and a finding tells people.
+/// Detects data that a vendor encrypts with a fixed, publicly known key. Such data is effectively
+/// plaintext. The agent treats it as secret regardless of how the source classified the entry,
+/// encrypts it with the cluster's keys, and raises a finding.
 pub trait FixedKey: Send + Sync {
-    /// Whether this piece of an entry's content holds values that open under the fixed key. Opens them
-    /// to know; what it finds is wiped, and never leaves it.
+    /// Returns whether the piece contains values that the fixed key decrypts. The decrypted values
+    /// are zeroized and never leave this method.
     fn is_in(&self, entry: &Entry, piece: &[u8]) -> bool;
 }

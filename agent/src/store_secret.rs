@@ -1,10 +1,10 @@
-//! The store secret: the cluster's KEK, in a place of its own, and what becomes of it when somebody
-//! loses, cuts or changes it. A file of the agent's directory, or a Kubernetes Secret.
-//! What to do is decided in `decide`, without I/O.
+//! Storage and rotation of the cluster key (KEK), and recovery when it is lost, truncated or
+//! replaced. The key is stored in a file in the agent's directory or in a Kubernetes Secret. The
+//! `decide` module has the decision logic, without I/O.
 //!
-//! A new one is prepared beside the one in use, durable, before anything is sealed under it, and takes
-//! its place once a key bundle that holds both is acknowledged. So at every moment what is in the
-//! place opens the newest point.
+//! A new key is stored durably next to the current one before anything is encrypted with it. It
+//! replaces the current key once a key bundle that holds both is acknowledged. The stored keys can
+//! therefore always decrypt the newest backup.
 
 mod decide;
 mod file;
@@ -22,13 +22,13 @@ pub(crate) use secret::KubernetesPlace;
 
 use crate::home::HomeError;
 
-/// What stands in a place.
+/// The contents of the key storage.
 pub(crate) enum Found {
-    /// Nothing.
+    /// No key is stored.
     Missing,
-    /// Too short, damaged, or no KEK.
+    /// The data is too short, damaged, or not a KEK.
     Unusable,
-    /// A KEK.
+    /// A valid KEK.
     There(Kek),
 }
 
@@ -42,49 +42,49 @@ impl Found {
     }
 }
 
-/// Where a store secret is kept. Everything that changes it is durable when it returns.
+/// Storage backend for the cluster key. Every change is durable when the method returns.
 pub(crate) trait Place: Send + Sync {
-    /// What is there.
+    /// Reads the current key.
     fn current(&self) -> Result<Found, HomeError>;
-    /// The one that was prepared and has not taken its place yet.
+    /// Reads the prepared key that has not been promoted yet, if any.
     fn prepared(&self) -> Result<Option<Kek>, HomeError>;
-    /// Keeps one that is to follow.
+    /// Stores the next key.
     fn prepare(&self, kek: &Kek) -> Result<(), HomeError>;
-    /// Forgets the prepared one.
+    /// Deletes the prepared key.
     fn discard(&self) -> Result<(), HomeError>;
-    /// The prepared one takes its place. What was there and was no KEK is kept aside: a person may
-    /// still make something of it.
+    /// Makes the prepared key current. Invalid data that it replaces is saved aside for manual
+    /// recovery.
     fn promote(&self) -> Result<(), HomeError>;
 }
 
-/// What happened to a store secret; a person is told.
+/// A change to the cluster key that is reported to the user.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Change {
-    /// It was not there: a new one was made.
+    /// The key was missing, and a new one was generated.
     Created,
-    /// It was no KEK: a new one was made.
+    /// The key was invalid, and a new one was generated.
     Replaced,
-    /// Somebody put another one there.
+    /// The key was replaced manually.
     ByHand,
 }
 
-/// The KEKs that this process knows.
+/// The KEKs known to this process.
 struct Keks {
     current: Arc<Kek>,
     next: Option<Arc<Kek>>,
-    /// Those that this process used before; never written anywhere, newest last.
+    /// Keys that this process used earlier, newest last. They are never persisted.
     former: Vec<Arc<Kek>>,
 }
 
-/// The store secret in use.
+/// The cluster key in use, and its storage.
 pub(crate) struct StoreSecret {
     place: Box<dyn Place>,
     keks: RwLock<Keks>,
 }
 
 impl StoreSecret {
-    /// Takes what is in the place, or makes what has to be. `note` is told, and makes it durable,
-    /// before anything is changed.
+    /// Loads the stored key, or generates one if necessary. `note` is called to record the change
+    /// durably before anything is modified.
     pub(crate) fn open(
         place: Box<dyn Place>,
         used_before: bool,
@@ -120,17 +120,18 @@ impl StoreSecret {
         work(&mut self.keks.write().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The KEK that stands in the place.
+    /// Returns the current KEK.
     pub(crate) fn current(&self) -> Arc<Kek> {
         self.with(|keks| keks.current.clone())
     }
 
-    /// The KEK that the next key bundle is wrapped under.
+    /// Returns the KEK that wraps the next key bundle.
     pub(crate) fn sealing(&self) -> Arc<Kek> {
         self.with(|keks| keks.next.clone().unwrap_or_else(|| keks.current.clone()))
     }
 
-    /// Looks into the place again: what was lost meanwhile is made anew, what was changed is taken over.
+    /// Reads the storage again. Generates a new key if the current one was lost, and adopts a key
+    /// that was replaced manually.
     pub(crate) fn look(
         &self,
         random: &dyn Random,
@@ -145,7 +146,7 @@ impl StoreSecret {
             (Look::Keep, _) => return Ok(None),
             (Look::TakeOver(change), Found::There(kek)) => {
                 note(change)?;
-                // What a person put there is what is wanted, not what was prepared before.
+                // A manually installed key takes precedence over a prepared one.
                 self.place.discard()?;
                 (change, Arc::new(kek))
             }
@@ -165,7 +166,8 @@ impl StoreSecret {
         Ok(Some(change))
     }
 
-    /// Whether the place still holds what is in use: asked right before a commit (invariant B4).
+    /// Returns whether the storage still holds the key in use. Called right before a commit
+    /// (invariant B4).
     pub(crate) fn is_as_used(&self) -> Result<bool, HomeError> {
         match self.place.current()? {
             Found::There(kek) => Ok(self.current().is(&kek)),
@@ -173,7 +175,7 @@ impl StoreSecret {
         }
     }
 
-    /// Prepares another KEK, unless one is prepared already.
+    /// Prepares a new KEK, unless one is already prepared.
     pub(crate) fn prepare(&self, random: &dyn Random) -> Result<(), HomeError> {
         if self.with(|keks| keks.next.is_some()) {
             return Ok(());
@@ -184,7 +186,7 @@ impl StoreSecret {
         Ok(())
     }
 
-    /// Lets the prepared KEK take its place, once an acknowledged key bundle is wrapped under it.
+    /// Promotes the prepared KEK once an acknowledged key bundle is wrapped with it.
     pub(crate) fn settle(&self, acknowledged: &Keyring) -> Result<(), HomeError> {
         let Some(next) = self.with(|keks| keks.next.clone()) else { return Ok(()) };
         if acknowledged.generation_of(&next) != Some(acknowledged.kek_generation()) {
@@ -199,7 +201,7 @@ impl StoreSecret {
         Ok(())
     }
 
-    /// Opens wraps with whichever of the known KEKs they are under.
+    /// Decrypts wrapped keys with whichever known KEK fits.
     pub(crate) fn open_wraps(
         &self,
         file: &[u8],

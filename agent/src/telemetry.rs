@@ -1,5 +1,5 @@
-//! What the agent tells its operator by itself: one function per fact, log line and counters
-//! together. No paths and no ids in labels.
+//! The agent's Prometheus metrics and log events. Each function records one event in both. Labels
+//! never contain paths or IDs.
 
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -18,7 +18,7 @@ use crate::backup::BackupError;
 use crate::waits::Waits;
 
 proto::metric_names! {
-    /// All metrics of an agent, beside those that it has in common with coordinators.
+    /// The agent's metrics, in addition to those that it shares with coordinators.
     METRICS;
     BACKUPS_TOTAL Counter "strongroom_agent_backups_total" "Backups, by result (committed, failed).";
     BACKUP_SECONDS Histogram "strongroom_agent_backup_seconds" "Duration of backups, by `member_cluster` and result (committed, failed).";
@@ -31,18 +31,17 @@ proto::metric_names! {
     AUTO_RESTORES_TOTAL Counter "strongroom_agent_auto_restores_total" "Automatic restores of controllers that restarted empty, by result (restored, failed).";
 }
 
-/// The cluster's name. A process has one recorder, and so one agent that is told of.
+/// The cluster name. A process has one recorder, so it reports metrics for one agent.
 static CLUSTER: OnceLock<String> = OnceLock::new();
 
-/// Not `cluster`: scrapers give targets a label of that name, which would take its place.
+/// Returns the cluster label. It is not named `cluster` because scrapers set a target label with
+/// that name, which would override it.
 fn member() -> (&'static str, String) {
     ("member_cluster", CLUSTER.get().cloned().unwrap_or_default())
 }
 
-/// Installs the recorder and serves `/metrics` on this address.
-///
-/// # Errors
-/// When the address is taken or there is a recorder already.
+/// Installs the recorder and serves `/metrics` on `address`. Fails if the address is in use or a
+/// recorder is already installed.
 pub(crate) fn install(address: std::net::SocketAddr, cluster: &str) -> Result<(), BuildError> {
     PrometheusBuilder::new().with_http_listener(address).set_buckets(&SECONDS)?.install()?;
     CLUSTER.get_or_init(|| cluster.to_owned());
@@ -55,7 +54,7 @@ pub(crate) fn install(address: std::net::SocketAddr, cluster: &str) -> Result<()
     }
     let version = ("version", env!("CARGO_PKG_VERSION").to_owned());
     gauge!(BUILD_INFO.name, &[member(), ("program", "agent".to_owned()), version]).set(1.0);
-    // There from the first look on, so that a rate over them begins at the first failure.
+    // Export these series from the start, so that a rate over them includes the first failure.
     for result in ["committed", "failed"] {
         counter!(BACKUPS_TOTAL, "result" => result).increment(0);
         let _ = histogram!(BACKUP_SECONDS, &[member(), ("result", result.to_owned())]);
@@ -68,7 +67,8 @@ pub(crate) fn install(address: std::net::SocketAddr, cluster: &str) -> Result<()
     Ok(())
 }
 
-/// Keeps fresh what is told of the process and of its certificate, where metrics are served; until dropped.
+/// Periodically updates the process and certificate metrics, if metrics are enabled. Runs until
+/// dropped.
 pub(crate) async fn follow(env: &Env, tls: &TlsMaterial) {
     if CLUSTER.get().is_none() {
         return std::future::pending().await;
@@ -88,20 +88,20 @@ pub(crate) async fn follow(env: &Env, tls: &TlsMaterial) {
     }
 }
 
-/// A point of which every source is proved was committed then: just now, or before this process began.
+/// Records the commit time of a complete backup, which may predate this process.
 pub(crate) fn proved(committed: LogTime) {
     static NEWEST_MS: AtomicU64 = AtomicU64::new(0);
     let before = NEWEST_MS.fetch_max(committed.as_millis(), Ordering::Relaxed);
     gauge!(GOOD_TIME, &[member()]).set(seconds(committed.max(LogTime::from_millis(before))));
 }
 
-/// A controller came back without its objects, and the agent begins to restore them.
+/// Logs the start of an automatic restore for a controller that restarted without its objects.
 pub(crate) fn controller_restore_begins(controller: &str, point: Sequence) {
     tracing::warn!(controller, point = point.get(), "controller_restore_begins");
 }
 
-/// The agent restored a controller's objects, or could not: how many, how many of them are not as the point has
-/// them, and the point that holds what was there before.
+/// Records the result of an automatic restore. On success, `result` holds the number of objects,
+/// the number that differ from the backup, and the backup that holds the previous state.
 pub(crate) fn controller_restored(
     controller: &str,
     point: Sequence,
@@ -116,13 +116,13 @@ pub(crate) fn controller_restored(
         }
         Err(code) => {
             counter!(AUTO_RESTORES_TOTAL, "result" => "failed").increment(1);
-            // Its words may name objects (invariant K1).
+            // Log only the code, because the message may name objects (invariant K1).
             tracing::error!(controller, point, %code, "controller_restore_failed");
         }
     }
 }
 
-/// A backup ended. `failures` are those before it: one that fails like them is not news each time.
+/// Records the result of a backup. `failures` throttles the logging of repeated identical failures.
 pub(crate) fn backup_ended(
     result: &Result<v1::Point, BackupError>,
     took_ms: u64,

@@ -1,6 +1,6 @@
-//! Sending sealed bundles to any coordinator. A stream that breaks is continued where the
-//! coordinator that is asked next has it; an upload ends only when a majority has the bundle on
-//! stable storage, or with an error that says why it cannot.
+//! Resumable upload of encrypted bundles to any coordinator. An interrupted stream resumes at the
+//! offset that the next coordinator has. An upload succeeds only when a quorum has the bundle on
+//! stable storage.
 
 mod limiter;
 
@@ -27,25 +27,26 @@ pub(crate) use limiter::Limiter;
 
 use crate::waits::{Waits, pauses};
 
-/// Of one message; the protocol allows 1 MiB. Everybody on the way holds some of them, and finds memory of
-/// this size in the processor's cache: with 1 MiB an upload of 27 took a quarter longer.
+/// Payload size of one message. The protocol allows 1 MiB, but every hop buffers several messages,
+/// and this size fits in the CPU cache. With 1 MiB messages, a measured upload took 25% longer.
 const CHUNK_BYTES: usize = 256 << 10;
-/// A coordinator that takes nothing and answers nothing for so long is given up. A dead
-/// connection is found out sooner; this leaves time to sync a large bundle on slow disks.
+/// Timeout for a coordinator that neither accepts data nor responds. Dead connections are detected
+/// sooner; this allows time to sync a large bundle on slow disks.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 const SILENCE_CHECK: Duration = Duration::from_millis(500);
 const CALL_TIMEOUT: Duration = Duration::from_secs(10);
-/// Without a byte more on any coordinator for so long, the upload has failed.
+/// The upload fails if it makes no progress on any coordinator for this long.
 const FRUITLESS_MILLIS_MAX: u64 = 90_000;
-/// Between two tries; grows while no coordinator gets any further.
+/// Initial retry delay. It grows while the upload makes no progress.
 const PAUSE_MIN: Duration = Duration::from_millis(100);
 const PAUSE_MAX: Duration = Duration::from_secs(15);
-/// A coordinator that goes away costs a try or two: that is nothing to wait for.
+/// Number of attempts without progress before the failure is reported. Losing a coordinator
+/// normally costs one or two.
 const FRUITLESS_TRIES_MAX: u32 = 3;
 
 const UPLOADING: &str = "uploading a bundle";
 
-/// A sealed file and what the fleet is told about it.
+/// An encrypted bundle file and its metadata.
 #[derive(Debug, Clone)]
 pub(crate) struct UploadFile {
     pub(crate) path: PathBuf,
@@ -58,14 +59,14 @@ impl UploadFile {
     }
 }
 
-/// A lease to upload under.
+/// An upload lease.
 #[derive(Debug, Clone)]
 pub(crate) struct Lease {
     pub(crate) id: Bytes,
     pub(crate) log_index: u64,
 }
 
-/// Uploads of one backup.
+/// Uploads the bundles of one backup.
 pub(crate) struct Uploader {
     pub(crate) client: Arc<FleetClient>,
     pub(crate) lease: Lease,
@@ -74,8 +75,8 @@ pub(crate) struct Uploader {
 }
 
 impl Uploader {
-    /// Sends one file; returns the coordinators that have it on stable storage. `sent` is called
-    /// with how many bytes of it are on their way.
+    /// Uploads one file, and returns the coordinators that have it on stable storage. `sent` is
+    /// called with the number of bytes sent so far.
     pub(crate) async fn upload(
         &self,
         file: &UploadFile,
@@ -90,7 +91,7 @@ impl Uploader {
         loop {
             let (channel, address) = self.client.channel();
             let reached = Arc::new(AtomicU64::new(0));
-            // Just sealed: nobody has any of it.
+            // On the first attempt, no coordinator has any part of the bundle.
             let known = (tries == 0).then_some(0);
             let attempt = self.attempt((channel, &address), file, &handle, known, &reached, sent);
             let error = match attempt.await {
@@ -129,7 +130,7 @@ impl Uploader {
         }
     }
 
-    /// Sends from where the coordinator has it, which it is asked for unless it is known.
+    /// Uploads from the coordinator's current offset, which is queried unless it is `known`.
     async fn attempt(
         &self,
         (channel, address): (Channel, &str),
@@ -172,7 +173,7 @@ impl Uploader {
             moved_millis: AtomicU64::new(env.clock.elapsed_millis()),
             failed: Mutex::new(None),
         });
-        // The stream must own what it uses: it lives in the connection's task.
+        // The stream must own its data, because it runs in the connection's task.
         let (sender, receiver) = tokio::sync::mpsc::channel(1);
         let feeding = self.feed(begin, handle, bytes, &sending, sender, sent);
         let upload = client.upload_bundle(from_channel(receiver));
@@ -187,7 +188,7 @@ impl Uploader {
             }
         };
         let answered = tokio::select! {
-            // Feeding never ends the race: its end is the stream's.
+            // The end of feeding only closes the stream, so keep waiting for the response.
             (answer, ()) = async { futures::join!(upload, feeding) } => answer,
             () = watch => return Err(silent()),
         };
@@ -229,7 +230,7 @@ impl Uploader {
                 Ok(Err(error)) => return sending.fail(format!("cannot read the spool: {error}")),
                 Err(error) => return sending.fail(error.to_string()),
             };
-            // An error here is the answer's to explain.
+            // If sending fails, the response has the cause.
             if sender.send(UploadBundleRequest { part: Some(Part::Data(data)) }).await.is_err() {
                 return;
             }
@@ -241,7 +242,7 @@ impl Uploader {
     }
 }
 
-/// What a stream and its watcher share.
+/// State shared between an upload stream and its watchdog.
 struct Sending {
     at: Arc<AtomicU64>,
     moved_millis: AtomicU64,
@@ -249,7 +250,7 @@ struct Sending {
 }
 
 impl Sending {
-    /// The end of the stream will look like a short upload; this is why.
+    /// Records a local error, which would otherwise look like a truncated upload.
     fn fail(&self, message: String) {
         let error = ApiError::new(Code::LocalIo, message);
         *self.failed.lock().unwrap_or_else(PoisonError::into_inner) = Some(error);

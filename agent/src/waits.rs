@@ -1,5 +1,5 @@
-//! What the agent waits for, and how its log says so: one line when it begins, one now and then while it
-//! lasts, and one when it is over. Pauses between tries grow.
+//! Retry backoff and throttled logging of repeated failures. The log gets one line at the first
+//! failure, occasional lines while it persists, and one on recovery.
 
 use std::fmt::Display;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,11 +9,11 @@ use backon::{BackoffBuilder, ExponentialBackoff, ExponentialBuilder};
 use proto_types::Code;
 use proto_types::env::Clock;
 
-/// From the first line to the second; doubled from line to line.
+/// Interval between the first two log lines. It doubles after each line.
 const AGAIN_MIN_MS: u64 = 60_000;
 const AGAIN_MAX_MS: u64 = 60 * 60_000;
 
-/// Growing pauses that never end, each a little different for each agent.
+/// Returns an endless exponential backoff with jitter.
 pub(crate) fn pauses(min: Duration, max: Duration) -> ExponentialBackoff {
     ExponentialBuilder::default()
         .with_min_delay(min)
@@ -23,7 +23,7 @@ pub(crate) fn pauses(min: Duration, max: Duration) -> ExponentialBackoff {
         .build()
 }
 
-/// What does not succeed, since when, and when that is told again. Pure.
+/// An ongoing failure: its code, its start time, and when to log it again.
 #[derive(Debug, Clone, Copy)]
 struct Wait {
     code: Code,
@@ -33,7 +33,7 @@ struct Wait {
 }
 
 impl Wait {
-    /// One more failure; whether it is to be told.
+    /// Records another failure, and returns whether to log it.
     fn next(before: Option<Self>, code: Code, now_ms: u64) -> (Self, bool) {
         match before {
             Some(wait) if wait.code == code && now_ms < wait.again_ms => (wait, false),
@@ -41,7 +41,7 @@ impl Wait {
                 let pause_ms = (wait.pause_ms * 2).min(AGAIN_MAX_MS);
                 (Self { again_ms: now_ms + pause_ms, pause_ms, ..wait }, true)
             }
-            // Another cause is news.
+            // A different error code is logged immediately.
             before => {
                 let since_ms = before.map_or(now_ms, |wait| wait.since_ms);
                 let again_ms = now_ms + AGAIN_MIN_MS;
@@ -51,7 +51,7 @@ impl Wait {
     }
 }
 
-/// One thing that is tried until it succeeds, over many backups.
+/// Tracks and logs the failures of one operation that is retried until it succeeds, across backups.
 #[derive(Clone)]
 pub(crate) struct Waits {
     what: Arc<str>,
@@ -60,12 +60,13 @@ pub(crate) struct Waits {
 }
 
 impl Waits {
-    /// `what` is a name for logs.
+    /// Creates a tracker. `what` names the operation in logs.
     pub(crate) fn new(what: &str, clock: Arc<dyn Clock>) -> Self {
         Self { what: what.into(), clock, now: Arc::default() }
     }
 
-    /// It failed once more. Since how many seconds, if that is to be told.
+    /// Records a failure. If it should be logged, returns the number of seconds since the first
+    /// failure.
     pub(crate) fn news(&self, code: Code) -> Option<u64> {
         let now_ms = self.clock.elapsed_millis();
         let mut wait = self.now.lock().unwrap_or_else(PoisonError::into_inner);
@@ -74,7 +75,7 @@ impl Waits {
         is_told.then(|| now_ms.saturating_sub(next.since_ms) / 1000)
     }
 
-    /// It failed, and is tried again.
+    /// Records a failure that will be retried, and logs it unless it is throttled.
     pub(crate) fn failed(&self, code: Code, error: &dyn Display) {
         if let Some(seconds) = self.news(code) {
             tracing::warn!(
@@ -84,12 +85,12 @@ impl Waits {
         }
     }
 
-    /// Whether it has failed since it last succeeded.
+    /// Returns whether the operation has failed since its last success.
     pub(crate) fn are_on(&self) -> bool {
         self.now.lock().unwrap_or_else(PoisonError::into_inner).is_some()
     }
 
-    /// It succeeded.
+    /// Records a success, and logs the recovery if the operation was failing.
     pub(crate) fn is_over(&self) {
         let wait = self.now.lock().unwrap_or_else(PoisonError::into_inner).take();
         if let Some(wait) = wait {
@@ -99,7 +100,7 @@ impl Waits {
     }
 }
 
-/// What a person may do about it, where the error itself does not say so.
+/// Returns a suggested fix for errors whose message does not include one.
 const fn help(code: Code) -> &'static str {
     match code {
         Code::Unauthenticated => {

@@ -1,5 +1,6 @@
-//! How much memory a backup takes, as the kernel counts it: a process of its own, because the
-//! highest mark is of the whole process. The fake fleet's nodes are in it too and keep nothing.
+//! Measures the peak resident memory of a backup. This is a separate test binary because the kernel
+//! reports the peak per process. The fake coordinators run in the same process and discard the
+//! config bundles.
 #![allow(dead_code)] // not every part of the shared modules is used here
 
 #[path = "it/fleet.rs"]
@@ -21,7 +22,7 @@ async fn memory_of_a_backup_stays_under_128_mebibytes() {
     large::many(&story.source(), 20_000);
     let point = story.backup().await;
     assert!(point.items > 20_000 && point.logical_bytes > 300 << 20);
-    // A delta keeps its base and the new list in memory.
+    // A delta backup keeps its base and the new item list in memory.
     tree::write(&story.source(), "d000/new", b"new");
     assert!(!story.backup().await.base_manifest_id.is_empty());
     let peak = large::peak_mebibytes();

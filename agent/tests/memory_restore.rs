@@ -1,5 +1,5 @@
-//! How much memory a restore takes, as the kernel counts it: in a process of its own, which this
-//! one starts, because the fake fleet of this one keeps every sealed byte in memory.
+//! Measures the peak resident memory of a restore. The restore runs in a child process, because the
+//! fake coordinators in this process keep all bundles in memory.
 #![allow(dead_code)] // not every part of the shared modules is used here
 
 #[path = "it/fleet.rs"]
@@ -23,7 +23,7 @@ use agent::{OpenedPoint, Opener};
 use proto::env::Env;
 use story::{Story, options, restore};
 
-/// Tells the process that restores where it works.
+/// Environment variable that passes the working directory to the child process.
 const PLACE: &str = "STRONGROOM_TEST_MEMORY";
 
 #[tokio::test(flavor = "multi_thread")]
@@ -52,7 +52,7 @@ async fn memory_of_a_restore_stays_under_128_mebibytes() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_in_its_own_process() {
-    // A part of the test above, which runs it in a process of its own.
+    // This is the child process of the test above.
     let Some(place) = std::env::var_os(PLACE).map(PathBuf::from) else { return };
     let env = Env::system();
     let opener = Opener::from_kek_file(&place.join("state/kek.key")).unwrap();
@@ -62,7 +62,7 @@ async fn restores_in_its_own_process() {
     let to = place.join("to");
     restore(&point, &options(&to)).await.unwrap();
     println!("{} MiB resident after a restore", large::peak_mebibytes());
-    // Over what is there, with a safety file of the big one and many small ones.
+    // Overwrite existing files, which writes the large one and many small ones to a safety file.
     std::fs::write(to.join("big"), vec![0; 1 << 20]).unwrap();
     for number in 0..100 {
         std::fs::write(to.join(format!("d{number:03}/f{}", number * 100)), b"changed").unwrap();

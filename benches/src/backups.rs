@@ -1,5 +1,5 @@
-//! What the groups that back up share: both sides in the same run, one after the other, the one
-//! that begins changing from run to run, each from the same state of the machine.
+//! Helpers shared by the backup benchmarks. strongroom and the baseline tool run one after the
+//! other in each run, in alternating order and from the same machine state.
 
 use std::path::Path;
 
@@ -9,7 +9,7 @@ use crate::figure::{Better, Figure, Report, Runs};
 use crate::files;
 use crate::restic::{self, Restic};
 
-/// Does ours and the peer's, the latter where there is one; the order changes with each run.
+/// Runs our step and the baseline's step, if there is one. The order alternates between runs.
 pub(crate) fn alternate(
     run: usize,
     source: &Path,
@@ -29,7 +29,7 @@ pub(crate) fn alternate(
     Ok(())
 }
 
-/// A figure beside restic.
+/// Defines a benchmark figure with restic as the baseline.
 pub(crate) const fn beside_restic(
     name: &'static str,
     unit: &'static str,
@@ -39,7 +39,7 @@ pub(crate) const fn beside_restic(
     Figure { name, unit, better: Better::Less, target, peer_name: "restic", how: restic::HOW, note }
 }
 
-/// Says which restic it is, or that there is none.
+/// Looks for restic, and prints its version or installation instructions.
 pub(crate) fn find_restic() -> Result<Option<Restic>> {
     let restic = Restic::find()?;
     match &restic {
@@ -49,12 +49,12 @@ pub(crate) fn find_restic() -> Result<Option<Restic>> {
     Ok(restic)
 }
 
-/// Reports several figures.
+/// Adds several figures to the report.
 pub(crate) fn report_all(report: &mut Report, figures: &[(Figure, &Runs)]) -> Result<()> {
     figures.iter().try_for_each(|(figure, runs)| report.add(*figure, runs))
 }
 
-/// Bytes as a figure's value.
+/// Converts a byte count to a figure value.
 #[allow(clippy::cast_precision_loss)] // far below the 2^53 up to which a float counts every byte
 pub(crate) const fn bytes(count: u64) -> f64 {
     count as f64

@@ -1,5 +1,5 @@
-//! What is backed up: made from a seed, the same bytes on every machine. Text in the manner of
-//! Kubernetes manifests, which compresses as they do, and noise that does not compress at all.
+//! Deterministic benchmark data, identical on every machine: text that compresses like Kubernetes
+//! manifests, and incompressible random bytes.
 
 use std::fs::File;
 use std::io::Write;
@@ -7,11 +7,11 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
 
-/// Small files in each directory.
+/// Number of small files in each directory.
 const FILES_PER_DIRECTORY: usize = 100;
-/// Every so many-th small file changes between two backups: 1 %.
+/// One in this many small files (1%) changes between two backups.
 const CHANGED_EVERY: usize = 100;
-/// Bytes of the large file.
+/// Size of the large file in bytes.
 pub(crate) const LARGE_BYTES: u64 = 1 << 30;
 
 const WORDS: [&str; 32] = [
@@ -51,14 +51,14 @@ const WORDS: [&str; 32] = [
 const KINDS: [&str; 6] =
     ["ConfigMap", "Deployment", "NetworkPolicy", "Role", "Service", "ServiceMonitor"];
 
-/// xorshift64*: small, fast, the same everywhere. Not for keys.
+/// Deterministic xorshift64* generator. Not suitable for keys.
 #[derive(Debug)]
 struct Noise(u64);
 
 impl Noise {
-    /// Seeds that differ by little give streams that have nothing in common.
+    /// Creates a generator. Similar seeds produce unrelated streams.
     fn new(seed: u64) -> Self {
-        // splitmix64 of the seed; zero is the one state that xorshift cannot leave.
+        // Apply splitmix64 to the seed, and avoid zero, which is a fixed point of xorshift.
         let mut state = seed.wrapping_add(0x9E37_79B9_7F4A_7C15);
         state = (state ^ (state >> 30)).wrapping_mul(0xBF58_476D_1CE4_E5B9);
         state = (state ^ (state >> 27)).wrapping_mul(0x94D0_49BB_1331_11EB);
@@ -73,7 +73,7 @@ impl Noise {
     }
 
     fn below(&mut self, bound: usize) -> usize {
-        // The remainder is below a usize.
+        // The remainder fits in a `usize`.
         (self.next() % bound as u64) as usize
     }
 
@@ -82,7 +82,7 @@ impl Noise {
     }
 }
 
-/// Makes files of 1 to 4 KiB, 100 in each directory.
+/// Creates files of 1 to 4 KiB, 100 per directory.
 pub(crate) fn make_small_files(root: &Path, directories: usize) -> Result<()> {
     for directory in 0..directories {
         let path = root.join(format!("namespace-{directory:03}"));
@@ -95,12 +95,12 @@ pub(crate) fn make_small_files(root: &Path, directories: usize) -> Result<()> {
     Ok(())
 }
 
-/// Changes 1 % of the small files, spread over all directories. Each round gives other content.
+/// Changes 1% of the small files, spread over all directories. Each round writes different content.
 pub(crate) fn change_one_percent(root: &Path, directories: usize, round: u64) -> Result<()> {
     changed(directories).try_for_each(|number| write_small(root, number, round + 1))
 }
 
-/// Numbers of the files that change: one in each directory, not always the first.
+/// Returns the indices of the files to change: one per directory, at varying positions.
 fn changed(directories: usize) -> impl Iterator<Item = usize> {
     let every = (0..directories * FILES_PER_DIRECTORY).step_by(CHANGED_EVERY);
     every.map(|number| number + (number / CHANGED_EVERY) % CHANGED_EVERY)
@@ -117,7 +117,7 @@ fn small_path(root: &Path, number: usize) -> PathBuf {
         .join(format!("object-{:03}.yaml", number % FILES_PER_DIRECTORY))
 }
 
-/// A text of 1 to 4 KiB like a manifest's; each round gives another.
+/// Returns 1 to 4 KiB of manifest-like text that differs for each round.
 pub(crate) fn small_text(number: usize, round: u64) -> String {
     let mut noise = Noise::new((round << 32) | number as u64);
     let bytes = 1024 + noise.below(3 * 1024 + 1);
@@ -144,7 +144,7 @@ pub(crate) fn small_text(number: usize, round: u64) -> String {
     text
 }
 
-/// Makes one file of noise.
+/// Creates a file of random bytes.
 pub(crate) fn make_noise(path: &Path, bytes: u64) -> Result<()> {
     const PIECE: usize = 1 << 20;
     let context = || format!("cannot write {}", path.display());

@@ -1,5 +1,6 @@
-//! Debian's etcd as a peer: three nodes on loopback and the same disk, with our heartbeat and our longest
-//! election timeout as its election timeout, and mutual TLS everywhere, as ours has.
+//! Runs Debian's etcd as a benchmark baseline: three nodes on loopback and the same disk. Like our
+//! coordinators, it uses mTLS everywhere, with our heartbeat interval and our maximum election
+//! timeout.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -14,18 +15,18 @@ use crate::ports;
 use crate::process::{self, Server};
 use crate::strongroom::{ELECTION_TIMEOUT_MAX_MS, FLEET_ID, HEARTBEAT_MS, NODES};
 
-/// How to get it.
+/// Installation hint.
 pub(crate) const HOW: &str = "not installed: apt-get install etcd-server etcd-client";
 const READY_DEADLINE: Duration = Duration::from_secs(60);
 
-/// The installed programs.
+/// Paths of the installed etcd binaries.
 #[derive(Debug, Clone)]
 pub(crate) struct Etcd {
     server: PathBuf,
     client: PathBuf,
 }
 
-/// Three running nodes.
+/// A running three-node etcd cluster.
 #[derive(Debug)]
 pub(crate) struct Cluster {
     etcd: Etcd,
@@ -37,7 +38,7 @@ pub(crate) struct Cluster {
 }
 
 impl Etcd {
-    /// Looks for both on the path.
+    /// Looks for `etcd` and `etcdctl` on the `PATH`.
     pub(crate) fn find() -> Option<Self> {
         Some(Self { server: process::find("etcd")?, client: process::find("etcdctl")? })
     }
@@ -64,7 +65,7 @@ impl Etcd {
 }
 
 impl Cluster {
-    /// Starts one node, counting from 0.
+    /// Starts the node at the zero-based index `at`.
     pub(crate) fn start_node(&mut self, at: usize) -> Result<()> {
         let url = |port: u16| format!("https://127.0.0.1:{port}");
         let name = |at: usize| format!("etcd-{}", at + 1);
@@ -81,7 +82,7 @@ impl Cluster {
             .args(["--initial-advertise-peer-urls", &url(self.peer_ports[at])])
             .args(["--initial-cluster", &members.join(",")])
             .args(["--initial-cluster-state", "new"])
-            // The state of a tenfold run is larger than the default of 2 GiB.
+            // The state of a 10x run exceeds the default quota of 2 GiB.
             .args(["--quota-backend-bytes", &(8_u64 << 30).to_string()])
             .args(["--heartbeat-interval", &HEARTBEAT_MS.to_string()])
             .args(["--election-timeout", &ELECTION_TIMEOUT_MAX_MS.to_string()])
@@ -101,7 +102,7 @@ impl Cluster {
         Ok(())
     }
 
-    /// Waits until all nodes answer, follow one leader and have applied what it had.
+    /// Waits until all nodes respond, agree on a leader, and have the same applied index.
     pub(crate) fn wait_whole(&mut self) -> Result<()> {
         process::until("etcd cluster startup", READY_DEADLINE, || {
             for server in self.servers.iter_mut().flatten() {
@@ -116,18 +117,18 @@ impl Cluster {
         })
     }
 
-    /// Which node leads, counting from 0.
+    /// Returns the zero-based index of the leader.
     pub(crate) fn leader(&self) -> Result<usize> {
         let nodes = self.status().context("cannot get etcd's status")?;
         nodes.iter().position(|node| node.id == node.leader).context("etcd has no leader")
     }
 
-    /// SIGKILLs one node.
+    /// Kills one node with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize) -> Result<()> {
         self.servers[at].take().context("that etcd node is not running")?.kill()
     }
 
-    /// A small write to any node but one.
+    /// Returns a command that writes a small value through any node except `without`.
     pub(crate) fn write(&self, without: usize, key: &str) -> Command {
         let survivors = (0..NODES).filter(|at| *at != without);
         let mut command = self.client(survivors);
@@ -135,17 +136,17 @@ impl Cluster {
         command
     }
 
-    /// `host:port` of all nodes.
+    /// Returns the `host:port` of every node.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.client_ports.iter().map(|port| format!("127.0.0.1:{port}")).collect()
     }
 
-    /// What its nodes show, and a client of them.
+    /// Returns the TLS files that both the nodes and their clients use.
     pub(crate) const fn tls(&self) -> &TlsFiles {
         &self.tls
     }
 
-    /// Has one node write its state to a file.
+    /// Returns a command that saves a node's snapshot to a file.
     pub(crate) fn save(&self, at: usize, out: &Path) -> Command {
         let mut command = self.client(at..=at);
         command.args(["--command-timeout", "10m", "snapshot", "save"]).arg(out);
@@ -162,7 +163,7 @@ impl Cluster {
         command
     }
 
-    /// What each node says, in their order; `None` unless all answer.
+    /// Returns the status of every node in order, or `None` unless all respond.
     fn status(&self) -> Option<Vec<Node>> {
         let mut command = self.client(0..NODES);
         command.args(["--command-timeout", "2s", "endpoint", "status", "--write-out", "json"]);
@@ -173,7 +174,7 @@ impl Cluster {
     }
 }
 
-/// What one node says of itself.
+/// Status reported by one etcd node.
 #[derive(Debug)]
 struct Node {
     id: u64,
@@ -186,7 +187,7 @@ impl Node {
         let status = answer.get("Status")?;
         Some(Self {
             id: status.get("header")?.get("member_id")?.as_u64()?,
-            // Absent while there is none.
+            // The field is absent while there is no leader.
             leader: status.get("leader").and_then(Value::as_u64).unwrap_or(0),
             applied: status.get("raftAppliedIndex")?.as_u64()?,
         })

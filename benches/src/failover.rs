@@ -1,6 +1,7 @@
-//! From the leader's SIGKILL to the next acknowledged write, beside etcd with the same heartbeat
-//! and election timeout. On both sides a new writer process starts every 50 ms until one of them
-//! is acknowledged, so that neither client's own patience decides.
+//! Failover benchmark: the time from killing the leader with SIGKILL to the next acknowledged
+//! write, compared with etcd at the same heartbeat and election timeout. For both systems, a new
+//! writer process starts every 50 ms until one succeeds, so client timeouts do not affect the
+//! result.
 
 use std::path::Path;
 use std::process::Command;
@@ -32,7 +33,7 @@ const FIGURE: Figure = Figure {
            writer process every 50 ms on both sides",
 };
 
-/// Measures and reports.
+/// Runs the benchmark and reports the result.
 pub(crate) fn measure(
     program: &Program,
     work: &Path,
@@ -80,8 +81,8 @@ pub(crate) fn measure(
     report.add(FIGURE, &runs)
 }
 
-/// Starts a writer every 50 ms, each with its own number, until one ends well. What they say is
-/// appended to `log`.
+/// Starts a numbered writer every 50 ms until one succeeds, and returns the elapsed time. Their
+/// output is appended to `log`.
 fn next_write(log: &Path, writer: impl Fn(usize) -> Result<Command>) -> Result<Duration> {
     let start = Instant::now();
     let mut attempts: Vec<Attempt> = Vec::new();
@@ -96,7 +97,7 @@ fn next_write(log: &Path, writer: impl Fn(usize) -> Result<Command>) -> Result<D
         for mut attempt in attempts {
             match attempt.ended()? {
                 Some(true) => return Ok(start.elapsed()),
-                // Refused: the next one tries anew.
+                // This writer failed, and the next one will retry.
                 Some(false) => {}
                 None => running.push(attempt),
             }

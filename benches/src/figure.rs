@@ -1,45 +1,46 @@
-//! A figure: ours, the peer's or a limit, and the ratio, above 1 where we are better. One JSON object per
-//! line for programs, a table for people.
+//! Benchmark results. A figure has our value, a baseline (another tool or a fixed limit), and their
+//! ratio, which is above 1 if strongroom is better. Figures are printed as JSON lines or as a
+//! table.
 
 use std::io::Write;
 
 use anyhow::{Context, Result, bail};
 use serde::Serialize;
 
-/// Values of both sides, run by run.
+/// Measured values, one per run.
 #[derive(Debug, Default, Clone)]
 pub(crate) struct Runs {
-    /// Ours.
+    /// Values for strongroom.
     pub(crate) ours: Vec<f64>,
-    /// The peer's; empty when it is not installed.
+    /// Values for the baseline. Empty if the baseline tool is not installed.
     pub(crate) peer: Vec<f64>,
 }
 
-/// Which of two values is the better one.
+/// Whether lower or higher values are better.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Better {
-    /// Times and sizes.
+    /// Lower is better, as for durations and sizes.
     Less,
-    /// Rates.
+    /// Higher is better, as for rates.
     More,
 }
 
-/// What a figure is.
+/// Definition of a benchmark figure.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Figure {
     /// Stable name.
     pub(crate) name: &'static str,
     /// Unit of both values.
     pub(crate) unit: &'static str,
-    /// Which of two values is the better one.
+    /// Whether lower or higher values are better.
     pub(crate) better: Better,
-    /// Smallest ratio that the project wants, if it wants one.
+    /// Minimum target ratio, if the project has one.
     pub(crate) target: Option<f64>,
-    /// With whom it is compared.
+    /// Name of the baseline.
     pub(crate) peer_name: &'static str,
-    /// How to get the peer where it is not installed.
+    /// Installation hint, shown if the baseline tool is missing.
     pub(crate) how: &'static str,
-    /// What exactly was measured.
+    /// Description of the measurement.
     pub(crate) note: &'static str,
 }
 
@@ -63,7 +64,7 @@ struct Line<'a> {
     machine: &'a str,
 }
 
-/// Where figures go as soon as they are known.
+/// Collects and prints figures.
 #[derive(Debug)]
 pub(crate) struct Report {
     json: bool,
@@ -73,13 +74,13 @@ pub(crate) struct Report {
 }
 
 impl Report {
-    /// JSON lines at once, or a table at the end.
+    /// Creates a report that prints JSON lines immediately, or a table at the end.
     pub(crate) fn new(json: bool, machine: String) -> Self {
         let heads = ["FIGURE", "OURS", "PEER", "UNIT", "RATIO", "TARGET", "COMPARED WITH"];
         Self { json, machine, rows: vec![heads.map(str::to_owned)], missed: Vec::new() }
     }
 
-    /// Adds a figure; the medians of its runs are the values.
+    /// Adds a figure, using the medians of its runs.
     pub(crate) fn add(&mut self, figure: Figure, runs: &Runs) -> Result<()> {
         let line = line(figure, runs, &self.machine)?;
         if line.meets_target == Some(false) {
@@ -111,10 +112,8 @@ impl Report {
         Ok(())
     }
 
-    /// Prints what was not printed yet.
-    ///
-    /// # Errors
-    /// With `check`, when a target was missed; says which.
+    /// Prints the remaining output. With `check`, fails if any target was missed and names the
+    /// figures.
     pub(crate) fn finish(self, check: bool) -> Result<()> {
         self.print()?;
         if check && !self.missed.is_empty() {
@@ -137,7 +136,7 @@ impl Report {
 fn line<'a>(figure: Figure, runs: &Runs, machine: &'a str) -> Result<Line<'a>> {
     let ours = median(&runs.ours).with_context(|| format!("{} was not measured", figure.name))?;
     let peer = median(&runs.peer);
-    // Nothing can be said of a ratio to what was too short to be counted.
+    // There is no ratio if either value was too small to measure.
     let ratio = peer.filter(|peer| ours > 0.0 && *peer > 0.0).map(|peer| match figure.better {
         Better::Less => peer / ours,
         Better::More => ours / peer,
@@ -159,12 +158,12 @@ fn line<'a>(figure: Figure, runs: &Runs, machine: &'a str) -> Result<Line<'a>> {
     })
 }
 
-/// To 0.1 ms, or to the byte.
+/// Rounds to four decimal places, which is 0.1 ms for durations.
 fn rounded(value: f64) -> f64 {
     (value * 10_000.0).round() / 10_000.0
 }
 
-/// The middle value, or the mean of the two in the middle.
+/// Returns the median, or `None` if there are no values.
 pub(crate) fn median(values: &[f64]) -> Option<f64> {
     let mut sorted = values.to_vec();
     sorted.sort_by(f64::total_cmp);

@@ -1,4 +1,4 @@
-//! Directory trees as the measurements need them: warmed, weighed, compared.
+//! Helpers that cache, measure and compare directory trees for benchmarks.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 
-/// The cargo target directory that this program was built into.
+/// Returns the Cargo target directory that contains this executable.
 pub(crate) fn target_directory() -> Result<PathBuf> {
     let exe = std::env::current_exe().context("cannot find the path of this executable")?;
     let target = exe.parent().and_then(Path::parent);
@@ -16,9 +16,9 @@ pub(crate) fn target_directory() -> Result<PathBuf> {
         .to_owned())
 }
 
-/// Puts the machine in the same state before every measurement: nothing dirty is left to be
-/// written on somebody else's account, and the source is in the page cache. What vanishes meanwhile
-/// needs neither: the directories of running servers are settled too.
+/// Puts the machine in a consistent state before a measurement: flushes dirty pages and reads the
+/// source into the page cache. Files that vanish are skipped, because this also runs on the
+/// directories of live servers.
 pub(crate) fn settle(source: &Path) -> Result<()> {
     rustix::fs::sync();
     let mut buffer = vec![0; 1 << 20];
@@ -33,7 +33,7 @@ pub(crate) fn settle(source: &Path) -> Result<()> {
     Ok(())
 }
 
-/// Sum of the lengths of all files; 0 when there is no such directory.
+/// Returns the total size of all files, or 0 if the directory does not exist.
 pub(crate) fn bytes_below(root: &Path) -> Result<u64> {
     if !root.exists() {
         return Ok(0);
@@ -45,7 +45,7 @@ pub(crate) fn bytes_below(root: &Path) -> Result<u64> {
     Ok(total)
 }
 
-/// Fails unless both trees hold the same files with the same bytes.
+/// Fails unless both trees have the same files with the same contents.
 pub(crate) fn require_equal(wanted: &Path, found: &Path) -> Result<()> {
     let (left, right) = (files(wanted)?, files(found)?);
     if left.is_empty() || !left.keys().eq(right.keys()) {
@@ -65,7 +65,7 @@ pub(crate) fn require_equal(wanted: &Path, found: &Path) -> Result<()> {
     Ok(())
 }
 
-/// All files below a directory, by their paths relative to it.
+/// Returns all files below a directory, by relative path.
 fn files(root: &Path) -> Result<BTreeMap<PathBuf, PathBuf>> {
     let cannot = |path: &Path| format!("cannot list {}", path.display());
     let mut found = BTreeMap::new();
@@ -81,7 +81,7 @@ fn files(root: &Path) -> Result<BTreeMap<PathBuf, PathBuf>> {
     Ok(found)
 }
 
-/// What is in a directory, and whether it is one itself.
+/// Returns a directory's entries, each with whether it is a directory.
 fn list(directory: &Path) -> std::io::Result<Vec<(PathBuf, bool)>> {
     let mut found = Vec::new();
     for entry in std::fs::read_dir(directory)? {
@@ -93,7 +93,7 @@ fn list(directory: &Path) -> std::io::Result<Vec<(PathBuf, bool)>> {
     Ok(found)
 }
 
-/// `None` of what vanished since it was listed.
+/// Maps a "not found" error to `None`, for files that vanished after they were listed.
 fn unless_gone<T>(result: std::io::Result<T>) -> std::io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == ErrorKind::NotFound => Ok(None),
@@ -129,11 +129,11 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let root = directory.path();
         std::fs::write(root.join("there"), "four").unwrap();
-        // Listed, and not to be found when it is opened.
+        // A dangling symlink is listed but cannot be opened.
         std::os::unix::fs::symlink("gone", root.join("vanished")).unwrap();
         settle(root).unwrap();
         assert!(unless_gone(list(&root.join("gone"))).unwrap().is_none());
-        // A whole tree that is not there is a mistake all the same.
+        // A missing root is still an error.
         assert!(settle(&root.join("gone")).is_err());
     }
 }

@@ -1,6 +1,6 @@
-//! What a fleet takes and how it behaves with many points in it: rates of commits beside etcd's
-//! puts, planned transfers, snapshots, and the start of a node. Agents are the product's own, in
-//! this process, each with a cluster, a directory and connections of its own.
+//! Control plane benchmarks with many backups: commit rates compared with etcd puts, leadership
+//! transfers, snapshots, and node restarts. Real agents run in this process, each with its own
+//! cluster, directory and connections.
 
 mod agents;
 mod growing;
@@ -25,12 +25,12 @@ use crate::memory::Memory;
 use crate::progress::say;
 use crate::strongroom::{Fleet, Program};
 
-/// Agents at a time in the crowded measurements, and clusters of the fleet.
+/// Number of clusters in the fleet, and of agents in the concurrent benchmarks.
 const CROWD: usize = 64;
-/// Points of the measurements of size, and of their tenfold.
+/// Number of backups in the size benchmarks. The 10x run uses ten times as many.
 const POINTS: usize = 100_000;
 
-/// Measures how many commits a second there are, and reports.
+/// Measures and reports commits per second.
 pub(crate) fn measure_rates(program: &Program, work: &Path, report: &mut Report) -> Result<()> {
     let directory = work.join("rates");
     let (runtime, fleet, etcd) = start(program, &directory)?;
@@ -40,7 +40,7 @@ pub(crate) fn measure_rates(program: &Program, work: &Path, report: &mut Report)
     end(fleet, &directory)
 }
 
-/// Measures what depends on how much there is, and reports.
+/// Measures and reports the figures that depend on the number of backups.
 pub(crate) fn measure_sizes(
     program: &Program,
     work: &Path,
@@ -49,7 +49,7 @@ pub(crate) fn measure_sizes(
 ) -> Result<()> {
     let directory = work.join("fleet");
     let (runtime, mut fleet, etcd) = start(program, &directory)?;
-    // What follows is made of unchanged points, which need a first one.
+    // The following steps commit unchanged backups, which need a first backup.
     for number in 0..CROWD {
         runtime.block_on(agents::BackingUp::start(&fleet, number, None))?;
     }
@@ -61,7 +61,7 @@ pub(crate) fn measure_sizes(
         say(&format!("loading {} backups", size.points));
         let began = Instant::now();
         if size.points > POINTS {
-            // Agents' connections belong to a runtime, used or not.
+            // Opening an agent's connections requires a runtime, even if they are not used.
             let _entered = runtime.enter();
             growing::grow(&mut fleet, size.points, &directory)?;
         } else {
@@ -80,7 +80,7 @@ pub(crate) fn measure_sizes(
     end(fleet, &directory)
 }
 
-/// Measures what policies cost and save, and reports.
+/// Measures and reports the cost and savings of retention policies.
 pub(crate) fn measure_retention(program: &Program, work: &Path, report: &mut Report) -> Result<()> {
     let directory = work.join("retention");
     for measure in [retention::measure, retention::measure_year] {

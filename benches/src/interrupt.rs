@@ -1,6 +1,5 @@
-//! Ends every process that this program started when it is interrupted: on SIGINT or SIGTERM all
-//! of them are killed by their own handle (a pidfd, so that no other process that got the same
-//! number is ever hit), and whoever waits for one of them sees it end and cleans up on the way out.
+//! Kills all child processes on SIGINT or SIGTERM. Each is killed through its pidfd, so a reused
+//! PID is never signaled. Code that waits for a child then sees it exit and cleans up.
 
 use std::collections::BTreeMap;
 use std::os::fd::OwnedFd;
@@ -20,7 +19,7 @@ fn children() -> MutexGuard<'static, BTreeMap<u64, OwnedFd>> {
     CHILDREN.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Watches for SIGINT and SIGTERM from now on.
+/// Starts handling SIGINT and SIGTERM.
 pub(crate) fn watch() -> Result<()> {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_io().build()?;
     let (mut interrupt, mut terminate) = {
@@ -33,10 +32,10 @@ pub(crate) fn watch() -> Result<()> {
             runtime.block_on(async {
                 tokio::select! { _ = interrupt.recv() => {}, _ = terminate.recv() => {} }
             });
-            // Set first: who registers a child from here on sees it.
+            // Set the flag first, so that later registrations see it.
             INTERRUPTED.store(true, Ordering::SeqCst);
             for child in children().values() {
-                // It may have ended by itself, which is what is wanted.
+                // The child may have exited already.
                 let _ = pidfd_send_signal(child, Signal::KILL);
             }
         })
@@ -44,7 +43,7 @@ pub(crate) fn watch() -> Result<()> {
     Ok(())
 }
 
-/// Fails once this program was interrupted. Called wherever something is waited for.
+/// Fails if the program was interrupted. Call this in every wait loop.
 pub(crate) fn check() -> Result<()> {
     if INTERRUPTED.load(Ordering::SeqCst) {
         bail!("interrupted; stopped all child processes");
@@ -52,11 +51,11 @@ pub(crate) fn check() -> Result<()> {
     Ok(())
 }
 
-/// A child that will be killed on an interrupt, until this is dropped.
+/// Guard that keeps a child registered for killing on interrupt.
 #[derive(Debug)]
 pub(crate) struct Registration(u64);
 
-/// Registers a child that was just started and not yet waited for.
+/// Registers a child that was just started and has not been waited for.
 pub(crate) fn register(child: &mut Child) -> Result<Registration> {
     let registered = (|| {
         let pid = i32::try_from(child.id()).ok().and_then(Pid::from_raw);
@@ -69,7 +68,7 @@ pub(crate) fn register(child: &mut Child) -> Result<Registration> {
         Ok(registration)
     })();
     if registered.is_err() {
-        // Nobody else will end it.
+        // Nothing else will kill the child.
         child.kill().and_then(|()| child.wait()).context("cannot stop a child process")?;
     }
     registered

@@ -1,6 +1,6 @@
-//! A cluster of 10,000 Secrets and ConfigMaps of 1 to 4 KiB, on a real API server and etcd: backup
-//! beside a bare list of them, restore beside `kubectl` and beside bare applies, what an agent holds in
-//! memory, and what it does while nothing changes.
+//! Kubernetes benchmarks with 10,000 Secrets and ConfigMaps of 1 to 4 KiB, on a real API server and
+//! etcd. They compare a backup with a plain list, and a restore with `kubectl` and plain applies.
+//! They also measure the agent's memory use and its activity while idle.
 
 mod load;
 mod server;
@@ -23,9 +23,11 @@ use server::Server;
 const OBJECTS: usize = 10_000;
 const MANY_OBJECTS: usize = 60_000;
 const RUNS: usize = 5;
-/// First backups, each beside a list. Both take about a second, and differ by a fifth from one to the next.
+/// Number of initial backups, each paired with a list. Both take about a second and vary by 20%
+/// between runs.
 const BACKUPS: usize = 21;
-/// How long an unchanged cluster is looked at: longer than any watch lasts, and any silence counts.
+/// How long to observe an idle cluster. This exceeds the watch duration and the unresponsiveness
+/// timeout.
 const QUIET: Duration = Duration::from_secs(200);
 const AGENT_LIMIT: u32 = 128 << 20;
 
@@ -42,7 +44,7 @@ const fn figure(name: &'static str, unit: &'static str, target: f64, peer: &'sta
     }
 }
 
-/// Measures and reports.
+/// Runs the benchmarks and reports the results.
 pub(crate) fn measure(program: &Program, work: &Path, report: &mut Report) -> Result<()> {
     let directory = work.join("kubernetes");
     let server = Server::start(&directory.join("cluster"))?;
@@ -135,10 +137,10 @@ pub(crate) fn measure(program: &Program, work: &Path, report: &mut Report) -> Re
     Ok(std::fs::remove_dir_all(&directory)?)
 }
 
-/// What an agent asks, and how much of a core it needs, while nothing changes.
+/// Measures an agent's list requests and CPU use while nothing changes.
 fn watch_quiet(fleet: &Fleet, agent: &Agent, server: &Server) -> Result<(Vec<f64>, Vec<f64>)> {
     fleet.wait_for_point(agent)?;
-    // What followed the first point has settled.
+    // Let the activity after the first backup subside.
     process::pause(Duration::from_secs(10))?;
     let (lists, cpu) = (server.lists()?, agent.cpu()?);
     process::pause(QUIET)?;

@@ -1,5 +1,5 @@
-//! One file of 1 GiB that does not compress: wall time of its first backup, and the processor
-//! time of the side that reads and seals. Ours writes three copies to the one disk.
+//! Benchmarks the first backup of one incompressible 1 GiB file: wall time, and the CPU time spent
+//! reading and encrypting it. strongroom writes three copies to the same disk.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ use crate::strongroom::{Fleet, Program};
 
 const RUNS: usize = 3;
 
-/// Measures and reports.
+/// Runs the benchmark and reports the results.
 pub(crate) fn measure(
     program: &Program,
     work: &Path,
@@ -29,7 +29,7 @@ pub(crate) fn measure(
     let (mut wall, mut cpu) = (Runs::default(), Runs::default());
     for run in 0..RUNS {
         say(&format!("1 GiB, run {} of {RUNS}", run + 1));
-        // A fleet of its own, so that no run leaves 3 GiB behind for the next ones.
+        // Use a new fleet for each run, so that no run leaves 3 GiB behind for the next.
         let fleet_directory = directory.join(format!("fleet-{run}"));
         let fleet = Fleet::start(program, &fleet_directory)?;
         let agent = fleet.enrol("large", &source)?;
@@ -43,7 +43,8 @@ pub(crate) fn measure(
                 let finished = fleet.backup(&agent)?;
                 let sealed = agent.cpu()?.saturating_sub(agent_before);
                 let kept = fleet.cpu()?.saturating_sub(fleet_before);
-                // No figure, as restic has no such part; it tells which side the time went to.
+                // Print the CPU split without reporting it as a figure, because restic has no
+                // server side.
                 say(&format!(
                     "1 GiB: {:.1} s; CPU time: agent {:.1} s, coordinators {:.1} s",
                     finished.wall.as_secs_f64(),

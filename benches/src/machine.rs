@@ -1,5 +1,4 @@
-//! What machine the figures are of: processors, memory, kernel, file system, and what the disk
-//! does when nobody else asks anything of it.
+//! Describes the benchmark machine: CPU, memory, kernel, file system, and idle disk performance.
 
 use std::fs::File;
 use std::io::Write;
@@ -14,7 +13,7 @@ use crate::progress::say;
 const SMALL_WRITES: usize = 64;
 const LARGE_WRITE_MIB: u32 = 256;
 
-/// One line about this machine and the disk under `work`.
+/// Returns a one-line description of this machine and the disk that holds `work`.
 pub(crate) fn describe(work: &Path) -> Result<String> {
     say("measuring the machine and its disk");
     let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
@@ -24,7 +23,7 @@ pub(crate) fn describe(work: &Path) -> Result<String> {
     let memory = read("/proc/meminfo");
     let kib = field(&memory, "MemTotal").and_then(|kib| kib.split(' ').next()?.parse::<u64>().ok());
     let kernel = read("/proc/sys/kernel/osrelease");
-    // What others ask of the machine meanwhile; figures of a busy one are worth little.
+    // Record the load average, because results from a busy machine are unreliable.
     let load = read("/proc/loadavg");
     let load = load.split(' ').next().unwrap_or("unknown");
     let fsync_ms = small_write_ms(work).context("cannot benchmark the disk")?;
@@ -39,20 +38,20 @@ pub(crate) fn describe(work: &Path) -> Result<String> {
     ))
 }
 
-/// Value of the first line `name : value`.
+/// Returns the value of the first `name : value` line.
 fn field<'a>(text: &'a str, name: &str) -> Option<&'a str> {
     let line = text.lines().find(|line| line.starts_with(name))?;
     Some(line.split_once(':')?.1.trim())
 }
 
-/// Type of the file system that is mounted the deepest above `path`.
+/// Returns the file system type of the innermost mount that contains `path`.
 fn file_system<'a>(mounts: &'a str, path: &Path) -> &'a str {
     let fields = mounts.lines().filter_map(|line| {
         let mut words = line.split(' ').skip(1);
         Some((words.next()?, words.next()?))
     });
     let above = fields.filter(|(mount, _)| path.starts_with(mount));
-    // The later of two at one place hides the earlier.
+    // Of two mounts at the same path, the later one hides the earlier.
     above.max_by_key(|(mount, _)| mount.len()).map_or("unknown file system", |(_, kind)| kind)
 }
 

@@ -1,8 +1,9 @@
-//! Measures what the README claims, beside peers, in one run on one disk: Debian's restic for
-//! backups and restores, Debian's etcd for the time without a leader. Drives the real binary with
-//! real processes, as a user would. Only the group `fleet` links parts of the product, its agents
-//! and its client: a process per backup would measure the start of processes. Reports what it
-//! got; with `--check` a missed target is an error.
+//! Benchmarks for the README's performance claims. The baselines run on the same disk in the same
+//! run: Debian's restic for backups and restores, and Debian's etcd for failover.
+//!
+//! The benchmarks run the real binary in separate processes, as a user would. Only the `fleet`
+//! group links the agent and client libraries, because a process per backup would measure process
+//! startup. With `--check`, a missed target is an error.
 
 mod backups;
 mod data;
@@ -33,8 +34,8 @@ use crate::figure::Report;
 use crate::memory::Memory;
 use crate::strongroom::Program;
 
-/// Figures of strongroom beside its peers.
-/// As in the binary: the agents of some figures run in this process.
+/// Uses the same allocator as the strongroom binary, because some benchmarks run agents in this
+/// process.
 #[global_allocator]
 static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 

@@ -1,5 +1,5 @@
-//! The most memory that our processes ever held during the other measurements, beside the limits
-//! that the project sets itself.
+//! Tracks the peak memory of strongroom's processes during the other benchmarks, and compares it
+//! with the project's limits.
 
 use anyhow::Result;
 
@@ -27,7 +27,7 @@ const COORDINATOR: Figure = Figure {
 const AGENT_LIMIT: u32 = 128 << 20;
 const COORDINATOR_LIMIT: u32 = 256 << 20;
 
-/// Peaks seen so far.
+/// Peak resident sizes recorded so far.
 #[derive(Debug, Default)]
 pub(crate) struct Memory {
     agents: Vec<u64>,
@@ -35,26 +35,26 @@ pub(crate) struct Memory {
 }
 
 impl Memory {
-    /// Notes an agent's peak. Call before it ends.
+    /// Records an agent's peak. Call this before it exits.
     pub(crate) fn of_agent(&mut self, server: &Server) -> Result<()> {
         self.agents.push(server.peak_resident_bytes()?);
         Ok(())
     }
 
-    /// Notes a coordinator's peak. Call before it ends.
+    /// Records a coordinator's peak. Call this before it exits.
     pub(crate) fn of_coordinator(&mut self, server: &Server) -> Result<()> {
         self.coordinators.push(server.peak_resident_bytes()?);
         Ok(())
     }
 
-    /// Reports the largest ones.
+    /// Reports the largest peaks.
     pub(crate) fn report(&self, report: &mut Report) -> Result<()> {
         for (figure, peaks, limit) in [
             (AGENT, &self.agents, AGENT_LIMIT),
             (COORDINATOR, &self.coordinators, COORDINATOR_LIMIT),
         ] {
             if let Some(peak) = peaks.iter().max() {
-                // Far below the 2^53 up to which a float counts every byte.
+                // The value is far below 2^53, so the conversion is exact.
                 #[allow(clippy::cast_precision_loss)]
                 let ours = vec![*peak as f64];
                 report.add(figure, &Runs { ours, peer: vec![f64::from(limit)] })?;

@@ -1,5 +1,5 @@
-//! The certificates of a fleet that lives as long as a measurement: an authority and a leaf per
-//! party, with the DNS names that tell the product who they are.
+//! Temporary certificates for a benchmark fleet: a CA and one leaf certificate per principal, with
+//! the DNS names that encode its identity.
 
 use std::path::{Path, PathBuf};
 
@@ -10,14 +10,14 @@ use rcgen::{
     KeyUsagePurpose,
 };
 
-/// The authority.
+/// The benchmark fleet's CA.
 pub(crate) struct Pki {
     directory: PathBuf,
     fleet: String,
     issuer: Issuer<'static, KeyPair>,
 }
 
-/// Where a party's PEM files are.
+/// Paths of a principal's PEM files.
 #[derive(Debug)]
 pub(crate) struct Files {
     ca: PathBuf,
@@ -26,7 +26,7 @@ pub(crate) struct Files {
 }
 
 impl Files {
-    /// The same for a client in this process.
+    /// Returns the TLS files for an in-process client.
     pub(crate) fn tls(&self) -> TlsFiles {
         TlsFiles {
             ca: self.ca.clone(),
@@ -35,7 +35,7 @@ impl Files {
         }
     }
 
-    /// The `[tls]` table of a config file.
+    /// Returns the `[tls]` table for a configuration file.
     pub(crate) fn table(&self) -> String {
         format!(
             "[tls]\nca = {:?}\ncertificate = {:?}\nkey = {:?}\n",
@@ -45,7 +45,7 @@ impl Files {
 }
 
 impl Pki {
-    /// Makes an authority in `directory` for the fleet with this id.
+    /// Creates a CA in `directory` for the fleet with this ID.
     pub(crate) fn new(directory: &Path, fleet: &str) -> Result<Self> {
         std::fs::create_dir_all(directory)
             .with_context(|| format!("cannot create {}", directory.display()))?;
@@ -59,25 +59,25 @@ impl Pki {
         Ok(Self { directory: directory.to_owned(), fleet: fleet.to_owned(), issuer })
     }
 
-    /// Makes the files of a coordinator.
+    /// Issues a coordinator's certificate.
     pub(crate) fn coordinator(&self, node: usize) -> Result<Files> {
         self.issue(&format!("coordinator-{node}"), self.coordinator_names(node))
     }
 
-    /// Makes the files of a peer's nodes on loopback. To a client of ours they are a coordinator, so that
-    /// both sides are asked over the same connections.
+    /// Issues a certificate for a baseline server on loopback. It has a coordinator's names, so
+    /// that the benchmarks can connect to both systems with the same client code.
     pub(crate) fn peer(&self, name: &str) -> Result<Files> {
         let mut names = self.coordinator_names(1);
         names.push("127.0.0.1".to_owned());
         self.issue(name, names)
     }
 
-    /// Makes the files of a cluster's agent.
+    /// Issues the certificate of a cluster's agent.
     pub(crate) fn agent(&self, cluster_id: &str) -> Result<Files> {
         self.issue(&format!("agent-{cluster_id}"), vec![self.name(&format!("{cluster_id}.agent"))])
     }
 
-    /// Makes the files of an operator who may do everything.
+    /// Issues an admin user's certificate.
     pub(crate) fn operator(&self) -> Result<Files> {
         self.issue("operator", vec![self.name("benches.admin.operator")])
     }

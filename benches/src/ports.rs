@@ -1,5 +1,5 @@
-//! Ports that stay free: below the range from which the system takes source ports, so that no
-//! outgoing connection of anybody sits on one while its server is down for a restart.
+//! Finds free ports below the ephemeral range, so that no outgoing connection takes a server's port
+//! while it restarts.
 
 use std::collections::hash_map::RandomState;
 use std::hash::{BuildHasher, Hasher};
@@ -8,16 +8,16 @@ use std::net::{Ipv4Addr, TcpListener};
 use anyhow::{Result, bail};
 
 const LOWEST: u16 = 15_000;
-/// Below 32768, where the range of source ports begins on Linux.
+/// Upper bound, below Linux's ephemeral port range, which starts at 32768.
 const HIGHEST: u16 = 32_000;
 
-/// Distinct ports on loopback on which nobody listens.
+/// Returns distinct free ports on loopback.
 pub(crate) fn free<const COUNT: usize>() -> Result<[u16; COUNT]> {
     let span = HIGHEST - LOWEST;
-    // Begins elsewhere in each process, so that two of them seldom meet.
+    // Start at a random offset, so that concurrent processes rarely collide.
     let start = RandomState::new().build_hasher().finish() % u64::from(span);
     let start = u16::try_from(start)?;
-    // Held until all are chosen, so that none is chosen twice.
+    // Keep the listeners open until all ports are chosen, to avoid duplicates.
     let mut held = Vec::new();
     for step in 0..span {
         let port = LOWEST + (start + step) % span;
@@ -41,7 +41,8 @@ mod tests {
         let distinct: std::collections::BTreeSet<u16> = ports.into_iter().collect();
         assert_eq!(distinct.len(), 6);
         for port in ports {
-            // A process that another test starts holds copies of our listeners until it is that program.
+            // A child that another test is spawning holds copies of our listeners until it calls
+            // `exec`.
             let begun = std::time::Instant::now();
             while let Err(error) = TcpListener::bind((Ipv4Addr::LOCALHOST, port)) {
                 assert!(begun.elapsed().as_secs() < 60, "{port}: {error}");

@@ -1,5 +1,5 @@
-//! Child processes: commands that are run to their end and timed, and servers that are stopped by
-//! their own handle on every way out. Times of both are taken the same way.
+//! Child process helpers: timed commands that run to completion, and servers that are stopped
+//! through their own handle on every exit path. CPU time is measured the same way for both.
 
 use std::fs::{File, OpenOptions};
 use std::path::{Path, PathBuf};
@@ -11,26 +11,24 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::interrupt::{self, Registration};
 
-/// Between two looks at something that is waited for.
+/// Polling interval for waits.
 pub(crate) const LOOK_EVERY: Duration = Duration::from_millis(2);
-/// How long a server may take to end after SIGTERM.
+/// How long a server may take to exit after SIGTERM.
 const STOP_DEADLINE: Duration = Duration::from_secs(20);
 
-/// What a command that ended well took and said.
+/// Timing and output of a successful command.
 #[derive(Debug)]
 pub(crate) struct Finished {
-    /// From before its start to after its end.
+    /// Wall time from before the start until after the exit.
     pub(crate) wall: Duration,
-    /// User and system time of it and what it waited for; to 10 ms, as the kernel counts.
+    /// User and system time of the command and the children that it waited for, with the kernel's
+    /// 10 ms resolution.
     pub(crate) cpu: Duration,
-    /// Its standard output.
+    /// Standard output.
     pub(crate) stdout: Vec<u8>,
 }
 
-/// Runs a command to its end.
-///
-/// # Errors
-/// When it cannot be started or does not end well, with the end of what it said.
+/// Runs a command to completion. If it fails, the error includes the end of its standard error.
 pub(crate) fn run(command: &mut Command) -> Result<Finished> {
     let shown = shown(command);
     command.stdin(Stdio::null()).stdout(Stdio::piped()).stderr(Stdio::piped());
@@ -49,7 +47,7 @@ pub(crate) fn run(command: &mut Command) -> Result<Finished> {
     Ok(Finished { wall, cpu, stdout: output.stdout })
 }
 
-/// A command that runs while something else goes on, killed when it is dropped.
+/// A background command that is killed on drop.
 #[derive(Debug)]
 pub(crate) struct Attempt {
     child: Child,
@@ -57,7 +55,7 @@ pub(crate) struct Attempt {
 }
 
 impl Attempt {
-    /// Starts a command of which the exit status matters; what it says is appended to `log`.
+    /// Starts a command whose exit status matters. Its output is appended to `log`.
     pub(crate) fn start(command: &mut Command, log: &Path) -> Result<Self> {
         let output = append_to(log)?;
         command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output);
@@ -67,7 +65,7 @@ impl Attempt {
         Ok(Self { child, _registration: registration })
     }
 
-    /// Whether it ended well; `None` while it runs.
+    /// Returns whether the command succeeded, or `None` if it is still running.
     pub(crate) fn ended(&mut self) -> Result<Option<bool>> {
         Ok(self.child.try_wait()?.map(|status| status.success()))
     }
@@ -80,7 +78,7 @@ impl Drop for Attempt {
     }
 }
 
-/// A running server, killed when it is dropped.
+/// A running server that is killed on drop.
 #[derive(Debug)]
 pub(crate) struct Server {
     name: String,
@@ -94,7 +92,7 @@ impl Server {
     pub(crate) fn start(name: &str, command: &mut Command, log: &Path) -> Result<Self> {
         let output = append_to(log)?;
         command
-            // Its end tells a server that knows of it that this program is gone.
+            // Servers that watch their standard input exit when this program does.
             .stdin(Stdio::piped())
             .stdout(output.try_clone()?)
             .stderr(output);
@@ -103,7 +101,7 @@ impl Server {
         Ok(Self { name: name.to_owned(), child, log: log.to_owned(), _registration: registration })
     }
 
-    /// Fails if it has ended by itself, with the end of its log.
+    /// Fails with the end of the server's log if it has exited.
     pub(crate) fn require_alive(&mut self) -> Result<()> {
         interrupt::check()?;
         if let Some(status) = self.child.try_wait()? {
@@ -112,13 +110,13 @@ impl Server {
         Ok(())
     }
 
-    /// User and system time since its start; to 10 ms, as the kernel counts.
+    /// Returns the user and system time since the start, with the kernel's 10 ms resolution.
     pub(crate) fn cpu(&self) -> Result<Duration> {
         // Fields 14 and 15 of proc_pid_stat(5).
         cpu_fields(&format!("/proc/{}/stat", self.child.id()), 14)
     }
 
-    /// The most bytes that were resident at any time since its start.
+    /// Returns the peak resident set size in bytes.
     pub(crate) fn peak_resident_bytes(&self) -> Result<u64> {
         let path = format!("/proc/{}/status", self.child.id());
         let text = std::fs::read_to_string(&path).with_context(|| format!("cannot read {path}"))?;
@@ -128,17 +126,17 @@ impl Server {
         Ok(kib.with_context(|| format!("{path} has no VmHWM"))? * 1024)
     }
 
-    /// SIGKILL, as a power cut would: nothing is flushed, nobody is told.
+    /// Kills the server with SIGKILL, so that it cannot flush data or notify its peers.
     pub(crate) fn kill(mut self) -> Result<()> {
         self.child.kill().with_context(|| format!("cannot kill {}", self.name))?;
         self.child.wait().with_context(|| format!("cannot wait for {}", self.name))?;
         Ok(())
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the server to exit.
     pub(crate) fn stop(mut self) -> Result<()> {
         if let Some(pid) = i32::try_from(self.child.id()).ok().and_then(Pid::from_raw) {
-            // Not yet waited for, so that the number is still its own.
+            // The child has not been reaped, so its PID cannot have been reused.
             kill_process(pid, Signal::TERM)
                 .with_context(|| format!("cannot signal {}", self.name))?;
         }
@@ -155,10 +153,7 @@ impl Drop for Server {
     }
 }
 
-/// Looks until `look` finds what it looks for.
-///
-/// # Errors
-/// When that takes longer than the deadline, or this program is interrupted, or `look` fails.
+/// Polls `look` until it returns a value. Fails on timeout, on interrupt, or if `look` fails.
 pub(crate) fn until<T>(
     what: &str,
     deadline: Duration,
@@ -177,7 +172,7 @@ pub(crate) fn until<T>(
     }
 }
 
-/// Lets time go by, for what is measured over time.
+/// Sleeps for `length`, unless the program is interrupted.
 pub(crate) fn pause(length: Duration) -> Result<()> {
     let start = Instant::now();
     while start.elapsed() < length {
@@ -187,21 +182,21 @@ pub(crate) fn pause(length: Duration) -> Result<()> {
     Ok(())
 }
 
-/// An executable file of this name on the search path.
+/// Finds an executable on the `PATH`.
 pub(crate) fn find(name: &str) -> Option<PathBuf> {
     let paths = std::env::var_os("PATH")?;
     std::env::split_paths(&paths).map(|directory| directory.join(name)).find(|path| path.is_file())
 }
 
 fn reaped_children_cpu() -> Result<Duration> {
-    // Fields 16 and 17 of proc_pid_stat(5): children that were waited for.
+    // Fields 16 and 17 of proc_pid_stat(5) have the CPU time of reaped children.
     cpu_fields("/proc/self/stat", 16)
 }
 
-/// User and system time from two neighbouring fields of a stat file, counted from 1.
+/// Sums the user and system time from two adjacent fields of a stat file. `first` is one-based.
 fn cpu_fields(path: &str, first: usize) -> Result<Duration> {
     let text = std::fs::read_to_string(path).with_context(|| format!("cannot read {path}"))?;
-    // The second field, in parentheses, may hold anything; the third follows its last one.
+    // The second field is in parentheses and may contain anything, so split at the last `)`.
     let (_, rest) = text.rsplit_once(')').with_context(|| format!("{path} has no fields"))?;
     let mut ticks = 0;
     for field in rest.split_whitespace().skip(first - 3).take(2) {
@@ -220,7 +215,7 @@ fn append_to(log: &Path) -> Result<File> {
     open.with_context(|| format!("cannot open {}", log.display()))
 }
 
-/// The last lines of a log.
+/// Returns the last lines of a log file.
 pub(crate) fn end_of(log: &Path) -> String {
     last_lines(&std::fs::read(log).unwrap_or_default())
 }

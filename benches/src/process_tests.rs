@@ -28,7 +28,7 @@ fn process_server_is_watched_measured_and_gone_after_the_drop() {
     let log = directory.path().join("log");
     let mut server = Server::start("cat", &mut shell("exec cat"), &log).unwrap();
     server.require_alive().unwrap();
-    // Its libraries are loaded a moment after its start.
+    // The process loads its libraries shortly after it starts.
     until("some memory", Duration::from_secs(60), || {
         Ok((server.peak_resident_bytes()? > 100 * 1024).then_some(()))
     })

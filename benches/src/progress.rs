@@ -1,8 +1,9 @@
-//! Says on standard error what is being measured; standard output is for figures only.
+//! Prints progress messages to standard error. Standard output is reserved for results.
 
 use std::io::Write;
 
-/// One line for the person who waits. A closed standard error stops no measurement.
+/// Prints one progress line. Ignores errors, so that a closed standard error does not stop a
+/// benchmark.
 pub(crate) fn say(text: &str) {
     let _ = writeln!(std::io::stderr(), "benches: {text}");
 }

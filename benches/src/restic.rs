@@ -1,5 +1,5 @@
-//! Debian's restic as the peer for backups: its default settings, its default cache, a repository
-//! on the same disk. Repository format 2 with compression, the best it has.
+//! Runs Debian's restic as the baseline for backups, with its default settings and cache, and a
+//! repository on the same disk. The repository uses format 2 with compression.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,18 +8,18 @@ use anyhow::{Context, Result};
 
 use crate::process::{self, Finished};
 
-/// How to get it.
+/// Installation hint.
 pub(crate) const HOW: &str = "not installed: apt-get install restic";
 
-/// The installed program.
+/// The installed restic binary.
 #[derive(Debug, Clone)]
 pub(crate) struct Restic {
     path: PathBuf,
-    /// What it calls itself.
+    /// Output of `restic version`.
     pub(crate) version: String,
 }
 
-/// One repository with a cache of its own.
+/// A restic repository with its own cache.
 #[derive(Debug)]
 pub(crate) struct Repository {
     restic: Restic,
@@ -28,7 +28,7 @@ pub(crate) struct Repository {
 }
 
 impl Restic {
-    /// Looks for it on the path.
+    /// Looks for restic on the `PATH`.
     pub(crate) fn find() -> Result<Option<Self>> {
         let Some(path) = process::find("restic") else { return Ok(None) };
         let said = process::run(Command::new(&path).arg("version"))?;
@@ -36,7 +36,7 @@ impl Restic {
         Ok(Some(Self { path, version }))
     }
 
-    /// Makes an empty repository in `directory`.
+    /// Creates an empty repository in `directory`.
     pub(crate) fn init(&self, directory: &Path) -> Result<Repository> {
         let repository = Repository {
             restic: self.clone(),
@@ -53,7 +53,7 @@ impl Restic {
 impl Repository {
     /// Backs up `source`.
     pub(crate) fn backup(&self, source: &Path) -> Result<Finished> {
-        // From within, so that paths in the repository begin where ours do.
+        // Run inside the source, so that stored paths have the same root as ours.
         process::run(self.command().args(["backup", "."]).current_dir(source))
     }
 
@@ -62,7 +62,7 @@ impl Repository {
         process::run(self.command().args(["restore", "latest", "--target"]).arg(target))
     }
 
-    /// Everything that it stores.
+    /// Returns the total size of the repository.
     pub(crate) fn bytes(&self) -> Result<u64> {
         crate::files::bytes_below(&self.path)
     }

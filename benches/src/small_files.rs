@@ -15,7 +15,7 @@ use crate::process::Finished;
 use crate::progress::say;
 use crate::strongroom::{Fleet, Program};
 
-/// Of 100 files each.
+/// Number of directories, with 100 files each.
 const DIRECTORIES: usize = 100;
 const RUNS: usize = 5;
 const TENFOLD_RUNS: usize = 3;
@@ -32,7 +32,7 @@ struct Results {
     resident: Runs,
 }
 
-/// Measures and reports.
+/// Runs the benchmark and reports the results.
 pub(crate) fn measure(
     program: &Program,
     work: &Path,
@@ -42,7 +42,7 @@ pub(crate) fn measure(
 ) -> Result<()> {
     report_results(report, &measure_files(program, work, DIRECTORIES, RUNS, memory)?)?;
     if tenfold {
-        // Not what the limits of the usual figures are for.
+        // The standard memory limits do not apply to the 10x run.
         let memory = &mut Memory::default();
         let results = measure_files(program, work, 10 * DIRECTORIES, TENFOLD_RUNS, memory)?;
         report_tenfold(report, &results)?;
@@ -65,7 +65,7 @@ fn measure_files(
     let mut results = Results::default();
     for run in 0..runs {
         say(&format!("{} small files, run {} of {runs}", 100 * directories, run + 1));
-        // A cluster and a repository of their own: every first backup is a first one.
+        // Use a new cluster and repository, so that each run starts with a real first backup.
         let agent = fleet.enrol(&format!("small-{run}"), &source)?;
         let peer_directory = directory.join(format!("restic-{run}"));
         let repository = restic.as_ref().map(|restic| restic.init(&peer_directory)).transpose()?;

@@ -1,5 +1,6 @@
-//! Our side: the real binary, three coordinator processes and an agent process per cluster, set
-//! up by config files and verbs as a person would, driven by the operator's verbs.
+//! Runs strongroom for the benchmarks: the real binary, with three coordinator processes and one
+//! agent process per cluster. Everything is set up and driven through configuration files and CLI
+//! commands, as a user would.
 
 use std::io::{Read, Write};
 use std::net::{Ipv4Addr, TcpStream};
@@ -20,26 +21,26 @@ use crate::process::{self, Finished, Server};
 use crate::progress::say;
 use crate::{files, ports};
 
-/// Coordinators of a fleet, and nodes of its peers.
+/// Number of coordinators, and of nodes in a baseline cluster.
 pub(crate) const NODES: usize = 3;
-/// The product's default timing, written into the config so that both sides surely have it.
+/// strongroom's default Raft timing, set explicitly so that both systems use the same values.
 pub(crate) const HEARTBEAT_MS: u64 = 200;
 const ELECTION_TIMEOUT_MIN_MS: u64 = 600;
 /// See [`HEARTBEAT_MS`].
 pub(crate) const ELECTION_TIMEOUT_MAX_MS: u64 = 1200;
 
-/// Of every fleet that is measured.
+/// Fleet ID used by every benchmark.
 pub(crate) const FLEET_ID: &str = "62656e6368657362656e636865736265";
 const READY_DEADLINE: Duration = Duration::from_secs(60);
-/// A node that was away may have to fetch a gibibyte.
+/// Timeout for the fleet to become healthy. A node that was down may have to fetch 1 GiB.
 const WHOLE_DEADLINE: Duration = Duration::from_secs(180);
 
-/// The binary that is measured.
+/// The strongroom binary under test.
 #[derive(Debug, Clone)]
 pub(crate) struct Program(PathBuf);
 
 impl Program {
-    /// A binary that is there already.
+    /// Uses an existing binary.
     pub(crate) fn at(path: &Path) -> Result<Self> {
         let path = path
             .canonicalize()
@@ -47,7 +48,7 @@ impl Program {
         Ok(Self(path))
     }
 
-    /// Builds it, optimised, into the target directory of this program.
+    /// Builds a release binary in this program's target directory.
     pub(crate) fn build() -> Result<Self> {
         say("building target/release/strongroom");
         let target = files::target_directory()?;
@@ -62,7 +63,7 @@ impl Program {
         Self::at(&target.join("release/strongroom"))
     }
 
-    /// A verb without settings from the environment.
+    /// Returns a command with all `STRONGROOM_*` environment variables removed.
     fn command(&self) -> Command {
         let mut command = Command::new(&self.0);
         for (name, _) in std::env::vars_os() {
@@ -87,7 +88,7 @@ pub(crate) struct Fleet {
 }
 
 impl Fleet {
-    /// Sets up a fleet in `directory`, starts it and waits until it has a leader.
+    /// Sets up a fleet in `directory`, starts it, and waits until it has a leader.
     pub(crate) fn start(program: &Program, directory: &Path) -> Result<Self> {
         let operator = directory.join("operator");
         std::fs::create_dir_all(&operator)
@@ -117,7 +118,7 @@ impl Fleet {
         Ok(fleet)
     }
 
-    /// `host:port` of all coordinators.
+    /// Returns the `host:port` of every coordinator.
     pub(crate) fn addresses(&self) -> Vec<String> {
         self.ports.iter().map(|port| format!("127.0.0.1:{port}")).collect()
     }
@@ -126,7 +127,7 @@ impl Fleet {
         self.directory.join(format!("coordinator-{}", at + 1))
     }
 
-    /// Where a coordinator, counting from 0, keeps everything.
+    /// Returns the data directory of the coordinator at a zero-based index.
     pub(crate) fn data_dir(&self, at: usize) -> PathBuf {
         self.coordinator(at).join("data")
     }
@@ -161,7 +162,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// Starts one coordinator, counting from 0.
+    /// Starts the coordinator at a zero-based index.
     pub(crate) fn start_node(&mut self, at: usize) -> Result<()> {
         let name = format!("coordinator-{}", at + 1);
         let directory = self.coordinator(at);
@@ -174,13 +175,13 @@ impl Fleet {
         Ok(())
     }
 
-    /// Waits until all coordinators answer, none lags, and none lacks a bundle.
+    /// Waits until all coordinators are reachable, caught up, and have every bundle.
     pub(crate) fn wait_whole(&mut self) -> Result<()> {
         process::until("fleet startup", WHOLE_DEADLINE, || {
             for server in self.servers.iter_mut().flatten() {
                 server.require_alive()?;
             }
-            // Between two leaders nobody answers.
+            // The status request fails during an election.
             let Ok(status) = self.status() else { return Ok(None) };
             let Some(nodes) = status.get("nodes").and_then(Value::as_array) else {
                 bail!("`strongroom status` lists no nodes: {status}");
@@ -195,22 +196,23 @@ impl Fleet {
         })
     }
 
-    /// Which coordinator leads, counting from 0.
+    /// Returns the zero-based index of the leader.
     pub(crate) fn leader(&self) -> Result<usize> {
         let leader = number(&self.status()?, "leader_id").context("the fleet has no leader")?;
         let at = usize::try_from(leader)?.checked_sub(1).filter(|at| *at < NODES);
         at.with_context(|| format!("the leader, node {leader}, is not in this fleet"))
     }
 
-    /// SIGKILLs one coordinator.
+    /// Kills one coordinator with SIGKILL.
     pub(crate) fn kill(&mut self, at: usize, memory: &mut Memory) -> Result<()> {
         let server = self.servers[at].take().context("that coordinator is not running")?;
         memory.of_coordinator(&server)?;
         server.kill()
     }
 
-    /// A small write to any coordinator but one: a cluster becomes known. Each is of another
-    /// operator, who has heard which coordinator is down, as etcd's client is told too.
+    /// Returns a command that makes a small write (registering a cluster) through any coordinator
+    /// except `without`. Each command has its own user directory that lists only the surviving
+    /// coordinators, like the etcd client.
     pub(crate) fn write(&self, without: usize, name: &str, signing_key: &Path) -> Result<Command> {
         let operator = self.directory.join(format!("operator-{name}"));
         std::fs::create_dir(&operator)
@@ -227,19 +229,19 @@ impl Fleet {
         Ok(command)
     }
 
-    /// The keys of a cluster in a directory of its own, which is given back.
+    /// Creates a cluster's keys in a new directory and returns its path.
     pub(crate) fn make_keys(&self, name: &str) -> Result<PathBuf> {
         let directory = self.directory.join(name);
         process::run(self.program.command().args(["agent", "init", "--dir"]).arg(&directory))?;
         Ok(directory)
     }
 
-    /// Makes a cluster whose agent backs up `source`, and starts the agent.
+    /// Registers a cluster that backs up `source`, and starts its agent.
     pub(crate) fn enrol(&self, name: &str, source: &Path) -> Result<Agent> {
         self.enrol_with(name, &directory_source(source))
     }
 
-    /// The same with sources as they stand in the agent's config.
+    /// Registers a cluster and starts its agent. `sources` is TOML for the agent's configuration.
     pub(crate) fn enrol_with(&self, name: &str, sources: &str) -> Result<Agent> {
         let directory = self.make_keys(name)?;
         let mut register = self.operator();
@@ -249,7 +251,7 @@ impl Fleet {
         let cluster = json(&process::run(&mut register)?)?;
         let id = cluster.get("cluster_id").and_then(Value::as_str);
         let id = id.with_context(|| format!("registration returned no cluster_id: {cluster}"))?;
-        // A path of a socket has at most 107 bytes; the working directory may be deep.
+        // A socket path is limited to 107 bytes, and the working directory may be deep.
         let sockets = tempfile::Builder::new().prefix("strongroom-").tempdir()?;
         let socket = sockets.path().join("agent.sock");
         self.configure(&directory, id, name, sources, &socket, &self.addresses())?;
@@ -258,7 +260,7 @@ impl Fleet {
             .args(["--log", "json", "agent", "run", "--stop-with-stdin", "--config"])
             .arg(directory.join("agent.toml"));
         let mut server = Server::start(name, &mut command, &directory.join("log"))?;
-        // Its session with the fleet, as an agent that runs since yesterday has it.
+        // Wait for the session, so that measurements reflect a long-running agent.
         process::until("the agent's session", READY_DEADLINE, || {
             server.require_alive()?;
             let epoch = self.status_of(name)?.pointer("/cluster/epoch").and_then(Value::as_u64);
@@ -267,7 +269,7 @@ impl Fleet {
         Ok(Agent { name: name.to_owned(), directory, socket, server, _sockets: sockets })
     }
 
-    /// Writes the config of a registered cluster's agent, with a certificate of its own.
+    /// Writes the configuration of a registered cluster's agent and issues its certificate.
     pub(crate) fn configure(
         &self,
         directory: &Path,
@@ -287,24 +289,24 @@ impl Fleet {
         write(&directory.join("agent.toml"), &config)
     }
 
-    /// A client in this process with the rights of the operator; asks these first to last.
+    /// Returns an in-process client with admin permissions that tries `coordinators` in order.
     pub(crate) fn client(&self, coordinators: Vec<String>) -> Result<Arc<FleetClient>> {
         let tls = self.operator_files.load()?;
         Ok(FleetClient::new(Env::system(), coordinators, &tls, RetryPolicy::default())?)
     }
 
-    /// Where a cluster's agent has its files.
+    /// Returns the directory of a cluster's agent.
     pub(crate) fn agent_directory(&self, name: &str) -> PathBuf {
         self.directory.join(name)
     }
 
-    /// Ends one coordinator by SIGTERM, counting from 0.
+    /// Stops the coordinator at a zero-based index with SIGTERM.
     pub(crate) fn stop_node(&mut self, at: usize) -> Result<()> {
         self.servers[at].take().context("that coordinator is not running")?.stop()
     }
 
-    /// How many values of a metric a coordinator, counting from 0, has seen above this bound, which
-    /// is one of its histogram's.
+    /// Returns the number of observations above `bound` in a histogram of the coordinator at index
+    /// `at`. `bound` must be a bucket boundary.
     pub(crate) fn seen_above(&self, at: usize, metric: &str, bound: &str) -> Result<u64> {
         let mut stream = TcpStream::connect((Ipv4Addr::LOCALHOST, self.metrics_ports[at]))?;
         stream.write_all(b"GET /metrics HTTP/1.0\r\n\r\n")?;
@@ -319,25 +321,25 @@ impl Fleet {
         Ok(value(&format!("{metric}_count"))? - within)
     }
 
-    /// The most bytes that were resident in any of the coordinators.
+    /// Returns the largest peak resident set size of the coordinators.
     pub(crate) fn peak_resident_bytes(&self) -> Result<u64> {
         let peaks = self.servers.iter().flatten().map(Server::peak_resident_bytes);
         Ok(peaks.collect::<Result<Vec<_>>>()?.into_iter().max().unwrap_or_default())
     }
 
-    /// Has the agent back up now; ends when a majority of the coordinators has fsynced it.
+    /// Runs a backup, which finishes when a quorum of coordinators has fsynced it.
     pub(crate) fn backup(&self, agent: &Agent) -> Result<Finished> {
         process::run(self.operator().args(["backup", "now", "--socket"]).arg(&agent.socket))
     }
 
-    /// Waits until a cluster has a point.
+    /// Waits until a cluster has a backup.
     pub(crate) fn wait_for_point(&self, agent: &Agent) -> Result<()> {
         process::until("the first backup", WHOLE_DEADLINE, || {
             Ok(self.status_of(&agent.name)?.pointer("/newest/point").map(drop))
         })
     }
 
-    /// Restores a cluster's newest point into `target`.
+    /// Restores a cluster's newest backup into `target`.
     pub(crate) fn restore(&self, agent: &Agent, target: &Path) -> Result<Finished> {
         let status = self.status_of(&agent.name)?;
         let point = status.pointer("/newest/point").and_then(Value::as_str);
@@ -351,7 +353,7 @@ impl Fleet {
         process::run(&mut command)
     }
 
-    /// Restores a cluster's newest point into a Kubernetes cluster.
+    /// Restores a cluster's newest backup into a Kubernetes cluster.
     pub(crate) fn restore_kubernetes(&self, agent: &Agent, kubeconfig: &Path) -> Result<Finished> {
         let mut command = self.operator();
         command
@@ -362,7 +364,7 @@ impl Fleet {
         process::run(&mut command)
     }
 
-    /// Bytes of bundles on one coordinator, once all of them have everything.
+    /// Returns the size of the bundles on one coordinator, after replication has finished.
     pub(crate) fn bytes_of_one_copy(&mut self) -> Result<u64> {
         self.wait_whole()?;
         let mut most = 0;
@@ -372,12 +374,12 @@ impl Fleet {
         Ok(most)
     }
 
-    /// User and system time of all coordinators since their start.
+    /// Returns the total user and system time of all coordinators.
     pub(crate) fn cpu(&self) -> Result<Duration> {
         self.servers.iter().flatten().map(Server::cpu).sum()
     }
 
-    /// Stops all, and notes what they needed.
+    /// Records the coordinators' peak memory and stops them.
     pub(crate) fn stop(mut self, memory: &mut Memory) -> Result<()> {
         for server in self.servers.iter().flatten() {
             memory.of_coordinator(server)?;
@@ -388,7 +390,7 @@ impl Fleet {
         Ok(())
     }
 
-    /// A verb of the operator.
+    /// Returns a CLI command that runs as the admin user.
     pub(crate) fn operator(&self) -> Command {
         let mut command = self.program.command();
         command.arg("--operator-dir").arg(self.directory.join("operator"));
@@ -421,29 +423,29 @@ pub(crate) struct Agent {
 }
 
 impl Agent {
-    /// The most bytes that were resident at any time since its start.
+    /// Returns the agent's peak resident set size in bytes.
     pub(crate) fn peak_resident_bytes(&self) -> Result<u64> {
         self.server.peak_resident_bytes()
     }
 
-    /// User and system time of the agent since its start.
+    /// Returns the agent's user and system time.
     pub(crate) fn cpu(&self) -> Result<Duration> {
         self.server.cpu()
     }
 
-    /// Stops it, and notes what it needed.
+    /// Records the agent's peak memory and stops it.
     pub(crate) fn stop(self, memory: &mut Memory) -> Result<()> {
         memory.of_agent(&self.server)?;
         self.server.stop()
     }
 }
 
-/// A directory as a source of an agent's config.
+/// Returns the TOML for a directory source.
 pub(crate) fn directory_source(path: &Path) -> String {
     format!("[[sources]]\nkind = \"directory\"\npath = {path:?}\n")
 }
 
-/// The public halves that coordinators are told.
+/// The public recovery keys for the coordinators' configuration.
 struct RecoveryPublic {
     hpke: String,
     signing: String,
@@ -457,7 +459,7 @@ impl RecoveryPublic {
             .with_context(|| format!("{} is not a public recovery key", path.display()))
     }
 
-    /// Lines of a name and 64 hexadecimal digits.
+    /// Parses lines that have a name and 64 hexadecimal digits.
     fn parse(text: &str) -> Option<Self> {
         let value = |name: &str| {
             let words = text.lines().filter_map(|line| line.split_once(' '));
@@ -468,7 +470,7 @@ impl RecoveryPublic {
     }
 }
 
-/// The last line of a verb's answer, which is JSON.
+/// Parses the last line of a command's output as JSON.
 pub(crate) fn json(finished: &Finished) -> Result<Value> {
     let line = finished.stdout.split(|byte| *byte == b'\n').rfind(|line| !line.is_empty());
     serde_json::from_slice(line.unwrap_or_default()).context("the command's output is not JSON")

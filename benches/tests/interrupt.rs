@@ -1,4 +1,4 @@
-//! An interrupted measurement leaves no process and no directory behind.
+//! Tests that an interrupted benchmark leaves no process or directory behind.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Ended at the end of the test, whatever that is.
+/// A benchmark process that is killed on drop.
 struct Benches(Child);
 
 impl Drop for Benches {
@@ -28,7 +28,7 @@ fn wait_for<T>(what: &str, mut look: impl FnMut() -> Option<T>) -> T {
     }
 }
 
-/// A program to measure that writes down its process id and never ends.
+/// Creates a fake binary that records its PID and then sleeps.
 fn sleeper(directory: &Path) -> (PathBuf, PathBuf) {
     let (program, pid) = (directory.join("sleeper"), directory.join("pid"));
     let script =

@@ -1,11 +1,11 @@
-//! The recovery key lets an admin in.
+//! Grants admin access with the recovery key.
 
 use proto_types::AdminAdmission;
 
 use crate::keys::RecoverySecret;
 
 impl RecoverySecret {
-    /// Signs that whoever redeems a token becomes an admin.
+    /// Signs a statement that the redeemer of a token becomes an admin.
     #[must_use]
     pub fn sign_admission(&self, admission: &AdminAdmission) -> [u8; 64] {
         self.signing_key().sign_raw(&admission.signing_input())

@@ -1,6 +1,7 @@
-//! The private key of a fleet's root authority, sealed by HPKE to the fleet's recovery key. It is
-//! in no other form outside the memory of the program that draws or opens it: coordinators and
-//! their snapshots carry these bytes. The layout is in `docs/formats.md`.
+//! Encrypts the private key of a fleet's root CA to the recovery key with HPKE.
+//!
+//! The plaintext key exists only in the memory of the process that generates or decrypts it.
+//! Coordinators and their snapshots store the encrypted form. See `docs/formats.md` for the layout.
 
 use hpke::aead::AesGcm256;
 use hpke::kdf::HkdfSha256;
@@ -17,7 +18,7 @@ use crate::record::{TAG_BYTES, associated_data};
 use crate::recovery_public::RecoveryPublic;
 use crate::wraps::{Fields, HandedIn, hpke_suite};
 
-/// Longest private key: a PKCS#8 document of any curve in use is far shorter.
+/// Maximum size of the private key. A PKCS#8 document for any common curve is much smaller.
 pub const MAX_AUTHORITY_KEY_BYTES: usize = 512;
 
 const MAGIC: &[u8; 8] = b"SRAUTHOR";
@@ -25,57 +26,57 @@ const VERSION: u16 = 1;
 const DOMAIN: &[u8] = b"strongroom authority key v1";
 const COMMITMENT_INFO: &[u8] = b"strongroom authority key commitment v1";
 
-/// What a sealed key belongs to: all of it is associated data (invariant K2).
+/// Identifies the owner of an encrypted CA key. All fields are associated data (invariant K2).
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AuthorityNames {
-    /// The fleet.
+    /// ID of the fleet.
     pub fleet: FleetId,
-    /// SHA-256 of the root's certificate (DER).
+    /// SHA-256 of the root certificate (DER).
     pub root: [u8; 32],
-    /// The recovery key that the root's key is sealed to.
+    /// Fingerprint of the recovery key that the CA key is encrypted to.
     pub recovery_key: KeyFingerprint,
 }
 
-/// Why a sealed authority key does not open.
+/// An error decrypting a CA key.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AuthorityError {
-    /// The first bytes are others.
+    /// The magic bytes do not match.
     #[error("not an encrypted CA key: pass the fleet's authority.sealed file or a snapshot")]
     NotOne,
-    /// Written by a newer program.
+    /// The format version is not supported.
     #[error(
         "the encrypted CA key has format version {0}, but this build supports version {VERSION}: \
          use a newer strongroom"
     )]
     Version(u16),
-    /// It does not open, or has not the length it says.
+    /// Decryption failed, or the length is inconsistent.
     #[error("the encrypted CA key is damaged: use another copy")]
     Damaged,
-    /// Of another fleet.
+    /// The key belongs to another fleet.
     #[error("the encrypted CA key belongs to fleet {found}, not to {expected}")]
     WrongFleet {
-        /// The fleet expected.
+        /// The expected fleet.
         expected: FleetId,
-        /// The fleet it is of.
+        /// The fleet that the key belongs to.
         found: FleetId,
     },
-    /// Of another root certificate.
+    /// The key belongs to another root certificate.
     #[error("the encrypted CA key does not match the root certificate")]
     WrongRoot,
-    /// Sealed to another recovery key.
+    /// The key is encrypted to another recovery key.
     #[error(
         "the CA key was encrypted with recovery key {expected}, but the key provided is {found}"
     )]
     WrongRecoveryKey {
-        /// The one it is sealed to.
+        /// The recovery key that it is encrypted to.
         expected: KeyFingerprint,
-        /// The one offered.
+        /// The recovery key that was provided.
         found: KeyFingerprint,
     },
 }
 
 impl AuthorityError {
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -87,10 +88,9 @@ impl AuthorityError {
     }
 }
 
-/// Seals the private key of a fleet's root (PKCS#8, DER) whose certificate is `certificate` (DER).
+/// Encrypts the private key (PKCS#8, DER) of the root CA with this `certificate` (DER).
 ///
-/// # Errors
-/// When the key is too long, or the recovery key is no valid point.
+/// Fails if the key is too long or the recovery key is not a valid curve point.
 pub fn seal_authority(
     key: &[u8],
     fleet: FleetId,
@@ -137,18 +137,15 @@ pub fn seal_authority(
     Ok(bytes)
 }
 
-/// What a sealed key says it belongs to, without any key. Only opening proves it.
-///
-/// # Errors
-/// When the bytes are no sealed authority key.
+/// Reads the owner of an encrypted CA key without decrypting it. The result is not authenticated
+/// until the key is decrypted.
 pub fn read_authority_names(sealed: &[u8]) -> Result<AuthorityNames, AuthorityError> {
     Sealed::read(sealed).map(|sealed| sealed.names)
 }
 
-/// Opens the private key (PKCS#8, DER) of the root with this certificate (DER).
+/// Decrypts the private key (PKCS#8, DER) of the root CA with this certificate (DER).
 ///
-/// # Errors
-/// When it is of another fleet, root or recovery key, or damaged.
+/// Fails if it is damaged or belongs to another fleet, root certificate or recovery key.
 pub fn open_authority(
     sealed: &[u8],
     fleet: FleetId,
@@ -170,7 +167,7 @@ pub fn open_authority(
     sealed.open(recovery).ok_or(AuthorityError::Damaged)
 }
 
-/// A sealed key taken apart, still closed.
+/// The parsed fields of an encrypted CA key.
 struct Sealed<'a> {
     names: AuthorityNames,
     encapsulated: [u8; 32],
@@ -228,7 +225,7 @@ impl<'a> Sealed<'a> {
     }
 }
 
-/// Info and associated data.
+/// Returns the HPKE info string, which is also the associated data.
 fn context(names: &AuthorityNames) -> Vec<u8> {
     associated_data(&[
         DOMAIN,

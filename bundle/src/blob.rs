@@ -1,5 +1,6 @@
-//! One sealed piece of an item: its id, where it stands, sealing and opening. Sealing needs no
-//! file, so several threads may seal, each with its own [`BlobSealer`], while one appends.
+//! Blobs, the encrypted pieces of items: IDs, references, encryption and decryption. Encryption
+//! needs no file, so several threads can each run a [`BlobSealer`] while one thread appends the
+//! results.
 
 use std::fmt;
 use std::ops::Range;
@@ -19,7 +20,8 @@ use crate::{OpenError, SealError};
 const AAD_DOMAIN: &[u8] = b"strongroom blob v1";
 const KEY_INFO: &[u8] = b"strongroom blob key v1";
 
-/// What a sealed record is, as a byte of its associated data: one can never pass for another.
+/// The type of an encrypted record. It is part of the associated data, so one type cannot be
+/// substituted for another.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecordKind {
     /// A piece of an item, in a config bundle.
@@ -38,8 +40,8 @@ impl RecordKind {
     }
 }
 
-/// HMAC-SHA-256 of a blob's plaintext under the cluster's blob-id secret: equal for equal
-/// plaintexts of one cluster, and telling nothing to whoever lacks the secret.
+/// HMAC-SHA-256 of a blob's plaintext under the cluster's blob ID secret. Equal plaintexts in one
+/// cluster have equal IDs, and an ID reveals nothing without the secret.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct BlobId([u8; 32]);
 
@@ -52,7 +54,7 @@ impl BlobId {
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
-    /// The raw bytes.
+    /// Returns the raw bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
@@ -84,52 +86,52 @@ impl FromStr for BlobId {
     }
 }
 
-/// Where a blob stands in its config bundle and how to open it.
+/// The location of a blob in its config bundle, and the information needed to decrypt it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub struct BlobRef {
-    /// The blob.
+    /// ID of the blob.
     pub id: BlobId,
-    /// The DEK it is sealed under.
+    /// The DEK that encrypts the blob.
     pub dek: DekId,
-    /// Where its record begins, in bytes from the beginning of the file.
+    /// Offset of the record from the start of the file, in bytes.
     pub offset: u64,
-    /// Bytes of ciphertext and tag.
+    /// Length of the ciphertext and tag in bytes.
     pub sealed_len: u32,
-    /// Bytes of plaintext.
+    /// Length of the plaintext in bytes.
     pub plain_len: u32,
 }
 
 impl BlobRef {
-    /// Length of the whole record.
+    /// Returns the length of the whole record.
     #[must_use]
     pub const fn record_len(&self) -> u64 {
         PREFIX_BYTES as u64 + self.sealed_len as u64
     }
-    /// The bytes of the file that hold the record: what to read or download.
+    /// Returns the byte range of the record in the file.
     #[must_use]
     pub const fn record_range(&self) -> Range<u64> {
         self.offset..self.offset.saturating_add(self.record_len())
     }
 }
 
-/// A plaintext with its id, which is dear to compute and decides whether to seal at all. Made by
-/// [`Keyring::identify`].
+/// A plaintext and its ID. The ID is expensive to compute, and determines whether the blob must be
+/// encrypted at all. Created by [`Keyring::identify`].
 pub struct PlainBlob<'a> {
     pub(crate) id: BlobId,
     pub(crate) plaintext: &'a [u8],
 }
 
 impl PlainBlob<'_> {
-    /// The blob's id.
+    /// Returns the blob's ID.
     #[must_use]
     pub const fn id(&self) -> BlobId {
         self.id
     }
 }
 
-/// A sealed blob that stands in no bundle yet.
+/// An encrypted blob that has not been added to a bundle yet.
 pub struct SealedBlob {
-    /// The oldest format that knows its encoding, or a newer one.
+    /// A bundle format that supports the blob's encoding. It may be newer than necessary.
     pub(crate) format: BundleFormat,
     pub(crate) id: BlobId,
     pub(crate) dek: DekId,
@@ -138,12 +140,12 @@ pub struct SealedBlob {
 }
 
 impl SealedBlob {
-    /// The blob's id.
+    /// Returns the blob's ID.
     #[must_use]
     pub const fn id(&self) -> BlobId {
         self.id
     }
-    /// The record's bytes, as they will stand in the bundle.
+    /// Returns the record's bytes as they will be stored in the bundle.
     #[must_use]
     pub fn record(&self) -> &[u8] {
         &self.record
@@ -154,7 +156,8 @@ impl SealedBlob {
     }
 }
 
-/// Seals blobs under a keyring's current DEK. One per thread; it keeps its compression context.
+/// Encrypts blobs with a keyring's current DEK. Use one per thread, because it reuses its
+/// compression context.
 pub struct BlobSealer<'k> {
     format: BundleFormat,
     keyring: &'k Keyring,
@@ -164,7 +167,7 @@ pub struct BlobSealer<'k> {
 }
 
 impl<'k> BlobSealer<'k> {
-    /// A sealer for one cluster, of blobs for a bundle of this format.
+    /// Creates a sealer for one cluster and bundle format.
     #[must_use]
     pub fn new(
         format: BundleFormat,
@@ -175,10 +178,10 @@ impl<'k> BlobSealer<'k> {
         Self { format, keyring, encoder: Encoder::new(format), fleet, cluster }
     }
 
-    /// Seals one blob that the same keyring identified.
+    /// Encrypts a blob that was identified by the same keyring.
     ///
     /// # Errors
-    /// [`SealError::BlobTooLarge`] over [`crate::MAX_BLOB_BYTES`].
+    /// Returns [`SealError::BlobTooLarge`] if the blob exceeds [`crate::MAX_BLOB_BYTES`].
     pub fn seal(
         &mut self,
         blob: &PlainBlob<'_>,
@@ -194,7 +197,8 @@ impl<'k> BlobSealer<'k> {
     }
 }
 
-/// Opens blobs of config bundles. One per thread; it keeps its decompression context.
+/// Decrypts blobs from config bundles. Use one per thread, because it reuses its decompression
+/// context.
 pub struct BlobOpener<'k> {
     keyring: &'k Keyring,
     decoder: Decoder,
@@ -203,18 +207,19 @@ pub struct BlobOpener<'k> {
 }
 
 impl<'k> BlobOpener<'k> {
-    /// An opener for one cluster.
+    /// Creates an opener for one cluster.
     #[must_use]
     pub fn new(keyring: &'k Keyring, fleet: FleetId, cluster: ClusterId) -> Self {
         Self { keyring, decoder: Decoder::new(), fleet, cluster }
     }
 
-    /// Opens one blob from its record's bytes, which are those at [`BlobRef::record_range`]. The
-    /// plaintext's id is computed again, so it is proved to be what was identified when sealing.
+    /// Decrypts a blob from the bytes at [`BlobRef::record_range`]. Recomputes the ID of the
+    /// plaintext to verify that it is the original content.
     ///
     /// # Errors
-    /// [`OpenError::UnknownDek`] when the keyring lacks the key, [`OpenError::Blob`] when the
-    /// bytes are not this blob of this cluster, [`OpenError::NewerBlob`] when a newer program sealed it.
+    /// Returns [`OpenError::UnknownDek`] if the keyring lacks the key, [`OpenError::Blob`] if the
+    /// bytes are not this blob of this cluster, and [`OpenError::NewerBlob`] if a newer version
+    /// wrote it.
     pub fn open(&mut self, record: &[u8], blob: &BlobRef) -> Result<Zeroizing<Vec<u8>>, OpenError> {
         let dek = self.keyring.dek(&blob.dek).ok_or(OpenError::UnknownDek(blob.dek))?;
         let damaged = || OpenError::Blob(blob.id);
@@ -235,20 +240,21 @@ impl<'k> BlobOpener<'k> {
         is_it.then_some(plain).ok_or_else(damaged)
     }
 
-    /// A blob's record, proved to open, to be appended to another config bundle of the cluster as
-    /// it is: repacking seals nothing anew.
+    /// Verifies that a record decrypts, and returns it for appending to another config bundle of
+    /// the cluster. Repacking does not re-encrypt anything.
     ///
     /// # Errors
-    /// As [`BlobOpener::open`].
+    /// Same as [`BlobOpener::open`].
     pub fn repack(&mut self, record: Vec<u8>, blob: &BlobRef) -> Result<SealedBlob, OpenError> {
         self.open(&record, blob)?;
-        // Which encoding it has was seen only inside.
+        // The encoding is not known outside of decryption, so assume the newest format.
         let format = BundleFormat::NEWEST;
         Ok(SealedBlob { format, id: blob.id, dek: blob.dek, plain_len: blob.plain_len, record })
     }
 }
 
-/// Associated data of an item's blob (invariant K2). It names no point: blobs are shared by many.
+/// Returns the associated data of an item's blob (invariant K2). It does not identify a backup,
+/// because backups share blobs.
 fn item_aad(fleet: FleetId, cluster: ClusterId, dek: DekId, id: BlobId) -> Vec<u8> {
     record::associated_data(&[
         AAD_DOMAIN,

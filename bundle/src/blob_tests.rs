@@ -9,7 +9,8 @@ use crate::secret::Secret32;
 const FLEET: FleetId = FleetId::from_bytes([1; 16]);
 const CLUSTER: ClusterId = ClusterId::from_bytes([2; 16]);
 
-/// Two DEKs that differ in their id only, which no keyring that was created ever holds.
+/// Returns a keyring with two DEKs that share the same key bytes, which never happens in a real
+/// keyring.
 fn keyring_of_twins() -> Keyring {
     let dek = |id: u8, generation| {
         let key = Secret32::from_slice(&[3; 32]).unwrap();
@@ -32,7 +33,7 @@ fn seal(keyring: &Keyring, blob: &PlainBlob<'_>) -> (SealedBlob, BlobRef) {
     (sealed, reference)
 }
 
-/// The DEK's id is associated data of its own, not only by way of the key.
+/// The DEK's ID is authenticated directly, and not only through the key.
 #[test]
 fn invariant_k2_a_blob_is_bound_to_its_deks_name() {
     let keyring = keyring_of_twins();
@@ -43,7 +44,7 @@ fn invariant_k2_a_blob_is_bound_to_its_deks_name() {
     assert!(matches!(opener.open(&sealed.record, &twin), Err(OpenError::Blob(_))));
 }
 
-/// A record of another kind, under the very key of the blob, is no blob of an item.
+/// A record of another kind is rejected even if it is encrypted with the blob's key.
 #[test]
 fn invariant_k2_a_blob_is_bound_to_its_kind() {
     let keyring = keyring_of_twins();
@@ -70,7 +71,7 @@ fn invariant_k2_a_blob_is_bound_to_its_kind() {
     }
 }
 
-/// What was sealed under another plaintext's id, by a broken sealer, is not taken for it.
+/// A plaintext that a faulty sealer encrypted under another plaintext's ID is rejected.
 #[test]
 fn invariant_b3_a_blob_is_what_its_id_says() {
     let keyring = keyring_of_twins();

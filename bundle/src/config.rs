@@ -1,5 +1,5 @@
-//! Writing a config bundle: sealed blobs in the order they come, memory bounded by one of them.
-//! Which blobs are needed, and what they belong to, is the manifest's and the agent's.
+//! Streaming writer for config bundles. Blobs are appended in order, and only one is held in
+//! memory. The agent and the manifest track which blobs are needed and which items they belong to.
 
 use std::io::Write;
 
@@ -13,22 +13,22 @@ use crate::identity::{Identity, blank_header};
 use crate::keyring::Keyring;
 use crate::{SealError, check_lineage};
 
-/// Writes one config bundle. Hand in a buffered writer: records may be a few hundred bytes.
+/// Writes one config bundle. Use a buffered writer, because records can be as small as a few
+/// hundred bytes.
 pub struct ConfigSealer<'k, W> {
     format: BundleFormat,
     file: FileWriter<W>,
     keyring: &'k Keyring,
     identity: Identity,
     sealer: BlobSealer<'k>,
-    /// Sorted; one, but for bundles that were repacked.
+    /// Sorted DEK IDs. There is only one, unless the bundle is repacked.
     deks: Vec<DekId>,
 }
 
 impl<'k, W: Write> ConfigSealer<'k, W> {
-    /// Begins a bundle of a format that whoever is to read it knows.
+    /// Starts a bundle. Choose a format that all of its readers support.
     ///
-    /// # Errors
-    /// When the writer fails, or identity and keyring are of different lineages.
+    /// Fails on a write error, or if the identity and keyring belong to different lineages.
     pub fn new(
         format: BundleFormat,
         writer: W,
@@ -46,10 +46,8 @@ impl<'k, W: Write> ConfigSealer<'k, W> {
         })
     }
 
-    /// Seals a plaintext here and now and appends it.
-    ///
-    /// # Errors
-    /// When the blob is too large or the writer fails.
+    /// Encrypts a plaintext on the current thread and appends it. Fails if the blob is too large or
+    /// on a write error.
     pub fn seal(
         &mut self,
         blob: &PlainBlob<'_>,
@@ -60,10 +58,10 @@ impl<'k, W: Write> ConfigSealer<'k, W> {
         self.append(&sealed)
     }
 
-    /// Appends a blob that a [`BlobSealer`] sealed, on whatever thread.
+    /// Appends a blob that a [`BlobSealer`] encrypted on any thread.
     ///
-    /// # Errors
-    /// When the writer fails, the header could not name all DEKs, or the blob is for a newer format.
+    /// Fails on a write error, if the header cannot list another DEK, or if the blob needs a newer
+    /// format.
     pub fn append(&mut self, blob: &SealedBlob) -> Result<BlobRef, SealError> {
         if blob.format > self.format {
             return Err(SealError::Format { blob: blob.format, bundle: self.format });
@@ -78,16 +76,13 @@ impl<'k, W: Write> ConfigSealer<'k, W> {
         Ok(blob.reference(offset))
     }
 
-    /// Bytes written so far, the trailer not counted.
+    /// Returns the number of bytes written so far, excluding the trailer.
     #[must_use]
     pub const fn bytes_written(&self) -> u64 {
         self.file.written()
     }
 
-    /// Signs and writes the trailer; gives the writer back, flushed but not synced.
-    ///
-    /// # Errors
-    /// When the writer fails.
+    /// Signs and writes the trailer. Returns the writer flushed but not synced.
     pub fn finish(self) -> Result<(SealedBundle, W), SealError> {
         let signing = self.keyring.signing_key();
         let mut header = blank_header(BundleKind::Config, &self.identity, signing.public());

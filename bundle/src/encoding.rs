@@ -1,5 +1,6 @@
-//! What stands inside the AEAD: an encoding byte, then the data raw, compressed, or padded and perhaps
-//! packed. Knows nothing of keys. Decoding is bounded by the length the caller expects, whatever the data says.
+//! Plaintext encoding inside the AEAD: an encoding byte followed by raw, compressed, or padded (and
+//! optionally packed) data. This module does not handle keys. Decoding is bounded by the length
+//! that the caller expects, regardless of the input.
 
 use proto_types::BundleFormat;
 use zeroize::Zeroizing;
@@ -8,12 +9,13 @@ use zstd::zstd_safe::get_frame_content_size;
 
 use crate::packing;
 
-/// How a blob's plaintext is written before it is sealed.
+/// How a blob's plaintext is encoded before encryption.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Encoding {
     /// Compressed if that makes it smaller.
     Compress,
-    /// Padded to a bucket and never compressed, so that the length tells little of a secret.
+    /// Padded to a bucket size and never compressed, so that the length reveals little about a
+    /// secret.
     Secret,
 }
 
@@ -27,11 +29,12 @@ const LENGTH_BYTES: usize = 8;
 const FIRST_BUCKET: usize = 256;
 const LAST_BUCKET: usize = 64 << 10;
 
-/// The most that [`Encoder::append`] adds to a plaintext: encoding byte, length and padding.
+/// Maximum number of bytes that [`Encoder::append`] adds to a plaintext: the encoding byte, length
+/// and padding.
 pub(crate) const MAX_EXPANSION: usize = 1 + LENGTH_BYTES + LAST_BUCKET;
 
-/// Length of a padded secret, its length field included. Each bucket is so many times the one before
-/// as the encoding says: two, or four.
+/// Returns the padded length of a secret, including its length field. Bucket sizes grow by a factor
+/// of two or four, depending on the encoding.
 fn bucket(encoding: u8, with_length: usize) -> usize {
     let times = if encoding == PADDED { 4 } else { 2 };
     let mut bucket = FIRST_BUCKET;
@@ -41,16 +44,16 @@ fn bucket(encoding: u8, with_length: usize) -> usize {
     if with_length <= bucket { bucket } else { with_length.next_multiple_of(LAST_BUCKET) }
 }
 
-/// Writes encodings; keeps its compression context, which is dear to make.
+/// Encodes plaintexts. Reuses its compression context, which is expensive to create.
 pub(crate) struct Encoder {
     zstd: Compressor<'static>,
-    /// The encoding of secrets that have nothing to pack.
+    /// Encoding byte for secrets that have nothing to pack.
     padded: u8,
     packs: bool,
 }
 
 impl Encoder {
-    /// Writes what readers of this format know.
+    /// Creates an encoder that uses only the encodings that `format` supports.
     pub(crate) fn new(format: BundleFormat) -> Self {
         let zstd = Compressor::new(LEVEL).expect("zstd knows its own level 3");
         let padded = match format {
@@ -60,7 +63,7 @@ impl Encoder {
         Self { zstd, padded, packs: format >= BundleFormat::V3 }
     }
 
-    /// The most bytes that the encoded form of a plaintext takes.
+    /// Returns the maximum encoded size of a plaintext.
     pub(crate) fn room(&self, plaintext_bytes: usize, encoding: Encoding) -> usize {
         match encoding {
             Encoding::Secret => 1 + bucket(self.padded, LENGTH_BYTES + plaintext_bytes),
@@ -68,12 +71,13 @@ impl Encoder {
         }
     }
 
-    /// Appends the encoded form to `out`. The plaintext stands nowhere else afterwards.
+    /// Appends the encoded form to `out`. Leaves no other copy of the plaintext in memory.
     pub(crate) fn append(&mut self, plaintext: &[u8], encoding: Encoding, out: &mut Vec<u8>) {
         let start = out.len();
         match encoding {
             Encoding::Secret => {
-                // Packed is never longer: nothing secret is left behind in a buffer that was too small.
+                // Reserve the full size, because a reallocation would leave secret data behind.
+                // Packing never grows the data.
                 out.reserve_exact(self.room(plaintext.len(), encoding));
                 let data = start + 1 + LENGTH_BYTES;
                 out.resize(data, 0);
@@ -88,7 +92,8 @@ impl Encoder {
                 out.resize(start + 1 + bucket(out[start], LENGTH_BYTES + len), 0);
             }
             Encoding::Compress => {
-                // Room for one byte less than the plaintext: what does not fit is not smaller.
+                // Limit the output to one byte less than the plaintext, so that compression fails
+                // unless it saves space.
                 out.resize(start + 1 + plaintext.len(), 0);
                 let room = &mut out[start + 1..];
                 let limit = room.len().saturating_sub(1);
@@ -107,13 +112,13 @@ impl Encoder {
     }
 }
 
-/// Whether an encoded form is of an encoding that only newer programs know. Nothing else begins like that
-/// behind a seal.
+/// Returns whether the data uses an encoding from a newer version. The data is authenticated, so an
+/// unknown encoding byte cannot be corruption.
 pub(crate) fn is_newer(encoded: &[u8]) -> bool {
     encoded.first().is_some_and(|encoding| *encoding > PACKED)
 }
 
-/// Reads encodings.
+/// Decodes plaintexts.
 pub(crate) struct Decoder {
     zstd: Decompressor<'static>,
 }
@@ -124,24 +129,26 @@ impl Decoder {
         Self { zstd }
     }
 
-    /// The plaintext of an encoded form, if it is a valid one of at most `limit` bytes.
+    /// Returns the plaintext, or `None` if the encoding is invalid or the plaintext exceeds `limit`
+    /// bytes.
     pub(crate) fn decode(&mut self, encoded: &[u8], limit: usize) -> Option<Zeroizing<Vec<u8>>> {
         let (encoding, data) = encoded.split_first()?;
         match *encoding {
             RAW if data.len() <= limit => Some(Zeroizing::new(data.to_vec())),
             ZSTD => {
-                // No more room than it says it takes: all of it is wiped. What says less does not fit.
+                // Allocate only the declared size, because the whole buffer is zeroized. A frame
+                // that understates its size fails to decompress.
                 let said = get_frame_content_size(data).ok().flatten();
                 let room = said.map_or(limit, |bytes| usize::try_from(bytes).unwrap_or(limit));
                 let mut plain = Zeroizing::new(Vec::with_capacity(room.min(limit)));
                 self.zstd.decompress_to_buffer(data, &mut *plain).ok()?;
-                // The allocator may have given more room than was asked for.
+                // The allocator may have provided more capacity than requested.
                 (plain.len() <= limit).then_some(plain)
             }
             PADDED | PADDED_BY_TWO | PACKED => {
                 let (len, rest) = data.split_first_chunk::<LENGTH_BYTES>()?;
                 let len = usize::try_from(u64::from_le_bytes(*len)).ok()?;
-                // One form only: padding of zeros, to the smallest bucket.
+                // Accept only the canonical form: zero padding up to the smallest bucket.
                 let valid = len <= limit
                     && bucket(*encoding, LENGTH_BYTES + len) == data.len()
                     && rest[len..].iter().all(|byte| *byte == 0);
@@ -244,7 +251,7 @@ mod tests {
     fn encoding_has_one_form_of_a_padded_secret() {
         let good = encoded(b"secret", Encoding::Secret);
         let mut decoder = Decoder::new();
-        // 512 is a length of the newer encoding only, and not of so short a secret.
+        // 512 is a valid length only in the newer encoding, and not for a very short secret.
         let mut finer = encoded_in(BundleFormat::V2, &[b'x'; 300], Encoding::Secret);
         assert!(decoder.decode(&finer, 1000).is_some());
         finer[0] = PADDED;

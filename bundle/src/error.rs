@@ -1,5 +1,5 @@
-//! The errors of sealing and of opening, each with its stable code. Key files have their own in
-//! `key_file`, manifests' contents theirs in `manifest`.
+//! Errors from encrypting and decrypting bundles, each with a stable code. Key file errors are in
+//! `key_file`, and manifest validation errors are in `manifest`.
 
 use std::io;
 
@@ -11,67 +11,67 @@ use proto_types::{
 use crate::blob::BlobId;
 use crate::manifest::ManifestError;
 
-/// Why something could not be sealed.
+/// An error encrypting or writing a bundle.
 #[derive(Debug, thiserror::Error)]
 pub enum SealError {
-    /// The writer that was handed in failed.
+    /// The underlying writer failed.
     #[error("cannot write the bundle")]
     Write(#[source] io::Error),
-    /// One blob may not be larger.
+    /// A blob exceeds the size limit.
     #[error("a blob of {found} bytes exceeds the limit of {limit}: split it into smaller blobs")]
     BlobTooLarge {
-        /// Its length.
+        /// Size of the blob in bytes.
         found: usize,
-        /// The limit.
+        /// Maximum size in bytes.
         limit: usize,
     },
-    /// More records than a header can count.
+    /// There are more records than a header can count.
     #[error("a bundle holds at most {} blobs: start a new bundle", u32::MAX)]
     TooManyBlobs,
-    /// More DEKs than a header names.
+    /// There are more DEKs than a header can list.
     #[error(
         "a keyring holds at most {MAX_DEK_IDS} data keys: remove those that no retained backup \
          needs"
     )]
     TooManyDeks,
-    /// The identity says another lineage than the keyring.
+    /// The identity and the keyring have different lineages.
     #[error(
         "cannot encrypt the bundle: it is for key lineage {identity}, but the agent's keys are \
          from lineage {keyring}"
     )]
     Lineage {
-        /// The keyring's.
+        /// Lineage of the keyring.
         keyring: u32,
-        /// The identity's.
+        /// Lineage of the identity.
         identity: u32,
     },
-    /// A blob was sealed for bundles of a newer format.
+    /// A blob was encrypted for a newer bundle format.
     #[error(
         "the blob was encrypted for bundle format version {}, but this bundle has version {}",
         blob.number(),
         bundle.number()
     )]
     Format {
-        /// The blob's.
+        /// Format of the blob.
         blob: BundleFormat,
-        /// The bundle's.
+        /// Format of the bundle.
         bundle: BundleFormat,
     },
-    /// The public recovery key is no point that can be sealed to.
+    /// The public recovery key is not a valid curve point.
     #[error(
         "cannot encrypt with recovery key {0}: it is not a valid public key; check recovery.pub"
     )]
     RecoveryKey(KeyFingerprint),
-    /// The manifest contradicts itself.
+    /// The manifest is inconsistent.
     #[error("the manifest is not valid")]
     Manifest(#[from] ManifestError),
-    /// The cipher refused, which no input within the limits makes it do.
+    /// The cipher failed. This cannot happen for inputs within the limits.
     #[error("encryption failed: the cipher rejected the input")]
     Cipher,
 }
 
 impl SealError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -87,203 +87,203 @@ impl SealError {
     }
 }
 
-/// Why something could not be opened or is not what it should be.
+/// An error verifying or decrypting a bundle.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// The reader that was handed in failed.
+    /// The underlying reader failed.
     #[error("cannot read the bundle")]
     Read(#[source] io::Error),
-    /// Lead, trailer, header, signature or body hash are wrong.
+    /// The lead, trailer, header, signature or body hash is invalid.
     #[error(transparent)]
     Header(#[from] HeaderError),
-    /// A bundle's beginning without its end.
+    /// The bundle is truncated.
     #[error("the bundle is truncated or its end is damaged ({bytes} bytes): download it again")]
     CutShort {
-        /// Bytes that are there.
+        /// Number of bytes present.
         bytes: u64,
     },
-    /// A bundle, but not of the kind that is needed here.
+    /// The bundle has the wrong kind.
     #[error("found a {} bundle, but expected a {} bundle", found.as_str(), expected.as_str())]
     WrongKind {
-        /// The kind needed.
+        /// The expected kind.
         expected: BundleKind,
-        /// The kind found.
+        /// The actual kind.
         found: BundleKind,
     },
-    /// Sealed for another fleet.
+    /// The bundle belongs to another fleet.
     #[error("the bundle belongs to fleet {found}, not to {expected}")]
     WrongFleet {
-        /// The fleet it should be of.
+        /// The expected fleet.
         expected: FleetId,
-        /// The fleet it is of.
+        /// The actual fleet.
         found: FleetId,
     },
-    /// Sealed for another cluster.
+    /// The bundle belongs to another cluster.
     #[error("the bundle belongs to cluster {found}, not to {expected}")]
     WrongCluster {
-        /// The cluster it should be of.
+        /// The expected cluster.
         expected: ClusterId,
-        /// The cluster it is of.
+        /// The actual cluster.
         found: ClusterId,
     },
-    /// Of another recovery point than was asked for.
+    /// The bundle belongs to a different backup than the requested one.
     #[error("the bundle belongs to backup {found}, not to {expected}: try another coordinator")]
     WrongSequence {
-        /// The point it should be of.
+        /// The expected sequence number.
         expected: Sequence,
-        /// The point it is of.
+        /// The actual sequence number.
         found: Sequence,
     },
-    /// A point said to equal an older one, without the cluster's signature that it does.
+    /// A backup is marked as unchanged without a valid signature from the cluster.
     #[error(
         "this backup is marked as unchanged since backup {since}, but that claim is not signed by \
          the cluster's signing key: try another coordinator"
     )]
     BadStatement {
-        /// The point it is said to equal.
+        /// The earlier backup that it claims to equal.
         since: Sequence,
     },
-    /// Other bytes than were asked for.
+    /// The bytes do not hash to the requested bundle ID.
     #[error("received bundle {found} instead of {expected}: download it from another coordinator")]
     WrongId {
-        /// The id it should have.
+        /// The expected ID.
         expected: BundleId,
-        /// The id of the bytes.
+        /// The ID of the bytes received.
         found: BundleId,
     },
-    /// An older state than one already seen.
+    /// The backup is older than one that was already seen.
     #[error(
         "possible rollback: backup {offered} was returned as the newest, but backup {known} was \
          seen earlier; try another coordinator"
     )]
     Rollback {
-        /// The newest point seen before.
+        /// The newest backup seen before.
         known: Sequence,
-        /// The point offered.
+        /// The backup that was returned.
         offered: Sequence,
     },
-    /// Another manifest under the number of one already seen.
+    /// A known sequence number was returned with a different manifest.
     #[error(
         "the backup history has forked: backup {sequence} differs from the one that this machine \
          saw earlier (its manifest is {offered}, and was {known}); try another coordinator"
     )]
     Forked {
-        /// The point.
+        /// Sequence number of the backup.
         sequence: Sequence,
         /// The manifest seen before.
         known: BundleId,
-        /// The manifest offered.
+        /// The manifest that was returned.
         offered: BundleId,
     },
-    /// A record's lengths do not fit the body.
+    /// A record's lengths do not fit in the body.
     #[error(
         "the bundle is damaged: record {index} has an invalid length or format; download it again"
     )]
     Record {
-        /// Number of the record, from 0.
+        /// Zero-based index of the record.
         index: u32,
     },
-    /// The body holds another number of records than its header says.
+    /// The number of records differs from the count in the header.
     #[error("the bundle is damaged: it contains {found} records, but its header lists {expected}")]
     RecordCount {
-        /// Number in the header.
+        /// Count in the header.
         expected: u32,
-        /// Number found.
+        /// Actual count.
         found: u32,
     },
-    /// The record is not the one that the reference names.
+    /// The record does not match its blob reference.
     #[error(
         "a chunk of backup data (blob {0}) is damaged or missing from its bundle: download the \
          bundle again"
     )]
     Blob(BlobId),
-    /// It opens, and is written in a way that this program does not know.
+    /// The blob decrypts, but uses an encoding that this version does not support.
     #[error(
         "a chunk of backup data (blob {0}) was written by a newer version of strongroom: upgrade \
          to that version or later"
     )]
     NewerBlob(BlobId),
-    /// The same of a record of a manifest, a key bundle or its wraps.
+    /// A record of a manifest, key bundle or wrapped keys file uses an unsupported encoding.
     #[error("record {index} of the {} bundle was written by a newer version of strongroom: upgrade to \
          that version or later", kind.as_str())]
     NewerRecord {
-        /// The file's kind.
+        /// Kind of the bundle.
         kind: BundleKind,
-        /// Number of the record, from 0.
+        /// Zero-based index of the record.
         index: u32,
     },
-    /// A record of a manifest or key bundle does not open.
+    /// A record of a manifest or key bundle cannot be decrypted.
     #[error("the {} bundle is damaged or has been tampered with: cannot decrypt record \
          {index}; download the bundle again", kind.as_str())]
     Sealed {
-        /// The file's kind.
+        /// Kind of the bundle.
         kind: BundleKind,
-        /// Number of the record, from 0.
+        /// Zero-based index of the record.
         index: u32,
     },
-    /// What a sealed record holds is not what a writer writes.
+    /// A record decrypts to invalid content.
     #[error("the {} bundle's contents are not valid: {what}", kind.as_str())]
     Contents {
-        /// The file's kind.
+        /// Kind of the bundle.
         kind: BundleKind,
-        /// What is wrong.
+        /// Description of the problem.
         what: &'static str,
     },
-    /// The keyring lacks the key.
+    /// The keyring does not have the DEK.
     #[error(
         "cannot decrypt the data: the key bundle does not contain data key {0}; use the key \
          bundle of the same backup"
     )]
     UnknownDek(DekId),
-    /// The key bundle lacks a secret that the point needs.
+    /// The key bundle does not have a secret that the backup needs.
     #[error("the key bundle does not contain secret {0}: use the key bundle of the same backup")]
     MissingSecret(BlobId),
-    /// The KEK does not open the wraps.
+    /// The KEK does not decrypt the wrapped keys.
     #[error(
         "this cluster key belongs to another cluster or has been rotated (the backup needs key \
          generation {0})"
     )]
     WrongKek(Generation),
-    /// The recovery key is another one.
+    /// The wrong recovery key was provided.
     #[error(
         "the backup was encrypted with recovery key {expected}, but the key provided is {found}"
     )]
     WrongRecoveryKey {
-        /// The key it is sealed to.
+        /// The key that the backup is encrypted to.
         expected: KeyFingerprint,
-        /// The key offered.
+        /// The key that was provided.
         found: KeyFingerprint,
     },
-    /// The recovery key that the wraps name is not the pinned one.
+    /// The wrapped keys are encrypted to a recovery key other than the pinned one.
     #[error(
         "the backup's keys are encrypted with recovery key {found}, but the pinned recovery key \
          is {expected}: compare both fingerprints with `strongroom key status`, and enroll again \
          if the fleet's recovery key was rotated"
     )]
     NotThePinnedRecoveryKey {
-        /// The pinned one.
+        /// The pinned key.
         expected: KeyFingerprint,
-        /// The one the wraps name.
+        /// The key named in the wrapped keys.
         found: KeyFingerprint,
     },
-    /// The wraps belong to another key bundle.
+    /// The wrapped keys belong to another key bundle.
     #[error(
         "cannot decrypt key bundle {expected}: the wrapped keys provided for it belong to key \
          bundle {found}"
     )]
     WrongWraps {
-        /// The key bundle at hand.
+        /// The key bundle being decrypted.
         expected: BundleId,
-        /// The key bundle that the wraps name.
+        /// The key bundle named in the wrapped keys.
         found: BundleId,
     },
-    /// The manifest's contents contradict themselves.
+    /// The manifest is inconsistent.
     #[error("the manifest is not valid")]
     Manifest(#[from] ManifestError),
 }
 
 impl OpenError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {

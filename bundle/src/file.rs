@@ -1,5 +1,5 @@
-//! Writing a bundle file in one pass: lead, records, header, signature. The file's id is taken
-//! along the way. Writes to what it is handed; buffering, fsync and names are the caller's.
+//! Writes a bundle file in one pass (lead, records, header and signature) and computes its ID. The
+//! caller is responsible for buffering, fsync and file names.
 
 use std::io::Write;
 
@@ -13,9 +13,9 @@ use crate::keys::SigningKey;
 /// A finished bundle.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SealedBundle {
-    /// SHA-256 of the whole file: its name.
+    /// SHA-256 of the whole file, which is also its name.
     pub id: BundleId,
-    /// The signed header, which the commit carries.
+    /// The signed header, which is included in the commit.
     pub header: SignedHeader,
     /// Length of the whole file.
     pub bytes: u64,
@@ -40,7 +40,7 @@ impl<W: Write> FileWriter<W> {
         Ok(file)
     }
 
-    /// Appends one record; returns where it begins.
+    /// Appends one record and returns its offset.
     pub(crate) fn record(&mut self, record: &[u8]) -> Result<u64, SealError> {
         let offset = self.written;
         self.records = self.records.checked_add(1).ok_or(SealError::TooManyBlobs)?;
@@ -48,12 +48,12 @@ impl<W: Write> FileWriter<W> {
         Ok(offset)
     }
 
-    /// Bytes written so far.
+    /// Returns the number of bytes written so far.
     pub(crate) const fn written(&self) -> u64 {
         self.written
     }
 
-    /// Completes the header, signs it and writes the trailer. Gives the writer back, flushed.
+    /// Completes and signs the header, and writes the trailer. Returns the flushed writer.
     pub(crate) fn finish(
         mut self,
         mut header: ClearHeader,

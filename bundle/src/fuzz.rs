@@ -1,5 +1,5 @@
-//! The parsers of this crate, for whoever hands them bytes that nobody wrote: its own random tests, and the
-//! fuzz targets of `fuzz/`. Some are behind signatures and seals, and reached by nobody else.
+//! Fuzzing entry points for this crate's parsers, used by its property tests and the targets in
+//! `fuzz/`. Some of these parsers are otherwise reachable only behind signatures and encryption.
 
 use proto_types::env::Random;
 use proto_types::{ClusterId, FleetId, LogTime, SignedHeader};
@@ -10,7 +10,7 @@ use crate::{
     keyring_wire, packing,
 };
 
-/// The same bytes every time.
+/// A deterministic source of "random" bytes.
 pub(crate) struct Fixed;
 
 impl Random for Fixed {
@@ -26,12 +26,12 @@ pub(crate) fn keyring() -> Keyring {
     Keyring::create(3, &kek, &signing, LogTime::from_millis(1_790_000_000_000), &Fixed)
 }
 
-/// Who the frozen files are of.
+/// Returns the fleet and cluster of the test fixtures.
 pub(crate) fn expect() -> Expect {
     Expect::of(FleetId::from_bytes([0x11; 16]), ClusterId::from_bytes([0x22; 16]))
 }
 
-/// A file of any kind. Says whether it verifies.
+/// Parses a bundle file of any kind, and returns whether it verifies.
 pub fn file(bytes: &[u8]) -> bool {
     let expect = expect();
     let _ = SignedHeader::from_tail(bytes, bytes.len() as u64);
@@ -43,10 +43,10 @@ pub fn file(bytes: &[u8]) -> bool {
     crate::verify_bytes(bytes, &expect).is_ok()
 }
 
-/// What is behind the seals of config bundle, key bundle and manifest.
+/// Parses the decrypted contents of a config bundle, key bundle and manifest.
 ///
 /// # Panics
-/// When a manifest is accepted whose items are not in order, or a keyring without a key.
+/// Panics if a manifest with unsorted items or a keyring without keys is accepted.
 pub fn plaintext(bytes: &[u8]) {
     let limit = 1 << 20;
     assert!(packing::unpack(bytes, limit).is_none_or(|plain| plain.len() <= limit));
@@ -61,7 +61,7 @@ pub fn plaintext(bytes: &[u8]) {
     }
 }
 
-/// Key files, shares, `recovery.pub`, and the sealed key of an authority.
+/// Parses key files, shares, `recovery.pub` and an encrypted CA key.
 pub fn key_text(bytes: &[u8]) {
     let text = String::from_utf8_lossy(bytes);
     let _ = (Kek::from_text(&text), SigningKey::from_text(&text));

@@ -1,7 +1,9 @@
-//! Every parser of this crate against bytes that nobody wrote: files, shares and key files changed from
-//! outside, and, behind the signatures, the plaintexts of keyrings and manifests, which only who holds
-//! a key could forge. Nothing may panic or take memory without end. A bounded run of a stable fuzzer in
-//! every build; `fuzz/run` has the same parsers searched by libFuzzer, from the same samples.
+//! Property tests that feed mutated input to every parser in this crate: bundle files, shares, key
+//! files, and the plaintexts of keyrings and manifests, which only a key holder could forge. No
+//! parser may panic or use unbounded memory.
+//!
+//! These tests are a bounded run on stable Rust. `fuzz/run` runs libFuzzer on the same parsers and
+//! samples.
 
 use proptest::prelude::*;
 use proptest::sample::Index;

@@ -1,5 +1,5 @@
-//! Whose bundle it is: what a sealer states, what a reader expects, and what may be believed of
-//! a file's origin and of its being the newest. Pure; pins and known heads are the caller's.
+//! Bundle identity: the owner that a writer records, the values that a reader expects, and the
+//! checks of origin and freshness. Performs no I/O. The caller stores pinned keys and known heads.
 
 use proto_types::{
     BundleFormat, BundleId, BundleKind, ClearHeader, ClusterId, Epoch, FleetId, HeaderError,
@@ -8,80 +8,78 @@ use proto_types::{
 
 use crate::OpenError;
 
-/// For whom and when a bundle is sealed.
+/// The owner and creation time that are recorded in a bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Identity {
-    /// The fleet.
+    /// ID of the fleet.
     pub fleet: FleetId,
-    /// The cluster.
+    /// ID of the cluster.
     pub cluster: ClusterId,
-    /// How often the chain of keys was begun anew; must be the keyring's.
+    /// Number of times the key chain was restarted. Must match the keyring's lineage.
     pub lineage: u32,
-    /// The recovery point, from 1.
+    /// Sequence number of the backup, starting at 1.
     pub sequence: Sequence,
     /// The agent's epoch.
     pub epoch: Epoch,
-    /// The agent's clock.
+    /// Creation time according to the agent's clock.
     pub created: LogTime,
 }
 
-/// What a reader knows of the file it was given. What is `None` is not compared.
+/// The properties that a reader expects of a bundle file. Fields that are `None` are not checked.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Expect {
-    /// The kind it must be of.
+    /// Expected bundle kind.
     pub kind: Option<BundleKind>,
-    /// The fleet it must be sealed for.
+    /// Expected fleet.
     pub fleet: Option<FleetId>,
-    /// The cluster it must be sealed for.
+    /// Expected cluster.
     pub cluster: Option<ClusterId>,
-    /// The recovery point it must be sealed for.
+    /// Expected backup sequence number.
     pub sequence: Option<Sequence>,
-    /// The id its bytes must have.
+    /// Expected bundle ID.
     pub id: Option<BundleId>,
-    /// The cluster's pinned signing key; without it the origin is unproven.
+    /// The cluster's pinned signing key. Without it, the origin is unverified.
     pub signer: Option<SigningPublicKey>,
 }
 
 impl Expect {
-    /// Nothing is known: integrity is checked, the origin is unproven.
+    /// Expects nothing. Integrity is still checked, but the origin is unverified.
     #[must_use]
     pub fn anything() -> Self {
         Self::default()
     }
-    /// A file of this cluster.
+    /// Expects a file of this fleet and cluster.
     #[must_use]
     pub fn of(fleet: FleetId, cluster: ClusterId) -> Self {
         Self { fleet: Some(fleet), cluster: Some(cluster), ..Self::default() }
     }
-    /// And signed by this key.
+    /// Also requires a signature by this key.
     #[must_use]
     pub fn signed_by(self, signer: SigningPublicKey) -> Self {
         Self { signer: Some(signer), ..self }
     }
-    /// And sealed for this recovery point.
+    /// Also requires this backup sequence number.
     #[must_use]
     pub fn at(self, sequence: Sequence) -> Self {
         Self { sequence: Some(sequence), ..self }
     }
-    /// And with exactly these bytes.
+    /// Also requires this bundle ID.
     #[must_use]
     pub fn with_id(self, id: BundleId) -> Self {
         Self { id: Some(id), ..self }
     }
-    /// And of this kind. The functions that open one kind set it themselves.
+    /// Also requires this kind. Functions that decrypt one kind of bundle set it themselves.
     #[must_use]
     pub fn of_kind(self, kind: BundleKind) -> Self {
         Self { kind: Some(kind), ..self }
     }
 
-    /// Compares a header and verifies its signature; the id is compared where the bytes are.
-    ///
-    /// # Errors
-    /// Which expectation the header does not meet: kind, fleet, cluster, signer, sequence.
+    /// Verifies a header's signature, and checks its kind, fleet, cluster, signer and sequence
+    /// number. The ID is checked separately, by code that has the file's bytes.
     pub fn check(&self, signed: &SignedHeader) -> Result<Origin, OpenError> {
         let header = signed.header();
-        // First whether the header is as its signer made it: what a damaged one names must not
-        // be called another cluster's, or a rollback.
+        // Check the header's own signature first, so that a damaged header is not reported as
+        // another cluster's or as a rollback.
         signed.verify(&header.signer)?;
         self.check_names(header)?;
         let origin = match self.signer {
@@ -113,29 +111,29 @@ impl Expect {
     }
 }
 
-/// Whether it is known who made a file.
+/// Whether the creator of a file is verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Origin {
     /// Signed by the pinned key.
     Proven,
-    /// Signed by this key, which nobody pinned: to be printed and compared by a person.
+    /// Signed by this key, which is not pinned. The user must compare the fingerprint.
     Unproven(KeyFingerprint),
 }
 
-/// Whether it is known that no newer state exists.
+/// Whether a backup is verified to be the newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Freshness {
-    /// Not older than a head seen before.
+    /// Not older than a previously seen head.
     Proven,
     /// No head was seen before, so there is nothing to compare with.
     Unproven,
 }
 
-/// Compares a manifest that was offered as the newest with the newest one seen before.
+/// Compares a manifest that was returned as the newest with the newest one seen before.
 ///
 /// # Errors
-/// [`OpenError::Rollback`] when it is older, [`OpenError::Forked`] when it is another manifest of
-/// the same point.
+/// Returns [`OpenError::Rollback`] if it is older, and [`OpenError::Forked`] if it is a different
+/// manifest for the same backup.
 pub fn check_freshness(
     known_head: Option<(Sequence, BundleId)>,
     offered: (Sequence, BundleId),
@@ -152,7 +150,7 @@ pub fn check_freshness(
     Ok(Freshness::Proven)
 }
 
-/// The header of a file to be sealed, its body's part still empty.
+/// Returns the header for a new file, with the body fields still empty.
 pub(crate) fn blank_header(
     kind: BundleKind,
     identity: &Identity,
@@ -180,7 +178,7 @@ pub(crate) fn blank_header(
     }
 }
 
-/// Shorthand for a header field that holds what no writer writes.
+/// Returns the error for an invalid header field.
 pub(crate) fn bad_field(field: &'static str) -> OpenError {
     OpenError::Header(HeaderError::Field { field })
 }

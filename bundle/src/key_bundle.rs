@@ -1,6 +1,6 @@
-//! Key bundles: the keyring and the sources' secrets under a content key of their own, and the
-//! check an agent makes before it commits one (invariant B4). The content key's wraps are in
-//! `wraps`.
+//! Key bundles, which hold the keyring and the sources' secrets under their own content key, and
+//! the check that an agent runs before it commits one (invariant B4). The `wraps` module wraps the
+//! content key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io::Write;
@@ -27,68 +27,68 @@ use crate::{OpenError, SealError, check_lineage, keyring_wire};
 const AAD_DOMAIN: &[u8] = b"strongroom key bundle record v1";
 const KEY_INFO: &[u8] = b"strongroom key bundle record key v1";
 
-/// The sources' secrets of a point, by blob id; wiped on drop.
+/// The source secrets of a backup, by blob ID. Zeroized on drop.
 #[derive(Default)]
 pub struct Secrets(BTreeMap<BlobId, Zeroizing<Vec<u8>>>);
 
 impl Secrets {
-    /// None.
+    /// Creates an empty set.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
-    /// Takes in a copy of one; equal ones are held once.
+    /// Stores a copy of a secret and returns its ID. Equal secrets are stored once.
     pub fn insert(&mut self, keyring: &Keyring, secret: &[u8]) -> BlobId {
         let id = keyring.blob_id(secret);
         self.0.entry(id).or_insert_with(|| Zeroizing::new(secret.to_vec()));
         id
     }
-    /// One of them.
+    /// Returns the secret with this ID.
     #[must_use]
     pub fn get(&self, id: &BlobId) -> Option<&[u8]> {
         self.0.get(id).map(|secret| secret.as_slice())
     }
-    /// The ids, ascending.
+    /// Returns the IDs in ascending order.
     pub fn ids(&self) -> impl Iterator<Item = BlobId> {
         self.0.keys().copied()
     }
-    /// Keeps only those that the point to be sealed needs.
+    /// Keeps only the secrets that the next backup needs.
     pub fn retain(&mut self, needed: &BTreeSet<BlobId>) {
         self.0.retain(|id, _| needed.contains(id));
     }
-    /// How many.
+    /// Returns the number of secrets.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
-    /// Whether there are none.
+    /// Returns whether there are no secrets.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 }
 
-/// A key bundle that was opened.
+/// A decrypted key bundle.
 pub struct KeyBundle {
-    /// The file.
+    /// The verified file.
     pub file: Verified,
-    /// The keys.
+    /// The cluster's keys.
     pub keyring: Keyring,
     /// The sources' secrets.
     pub secrets: Secrets,
 }
 
-/// What a point needs of its key bundle.
+/// The keys and secrets that a backup requires from its key bundle.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct KeyNeeds {
-    /// The DEKs that its bundles are sealed under.
+    /// The DEKs that encrypt its bundles.
     pub deks: BTreeSet<DekId>,
     /// The blobs that its manifest places in the key bundle.
     pub secrets: BTreeSet<BlobId>,
 }
 
 impl KeyNeeds {
-    /// What these items need.
+    /// Collects the requirements of these items.
     #[must_use]
     pub fn of<'a>(items: impl IntoIterator<Item = &'a Item>) -> Self {
         let mut needs = Self::default();
@@ -106,19 +106,18 @@ impl KeyNeeds {
         needs
     }
 
-    /// Adds the DEKs that a config bundle or manifest file names. Every file of the point counts,
-    /// those inherited from its parent and a delta's base included.
+    /// Adds the DEKs listed in the header of a config bundle or manifest. Call this for every file
+    /// of the backup, including inherited files and the base of a delta.
     pub fn add_file(&mut self, header: &ClearHeader) {
         self.deks.extend(&header.dek_ids);
     }
 }
 
-/// Writes a key bundle under a fresh content key, which is returned to be wrapped by
-/// [`crate::seal_wraps`]. `predecessor` is the key bundle before, zero for the first.
+/// Writes a key bundle under a new content key, and returns that key for [`crate::seal_wraps`].
+/// `predecessor` is the previous key bundle, or zero for the first.
 ///
-/// # Errors
-/// When the writer fails, a secret is too large, there are too many of them, or the lineages
-/// differ.
+/// Fails on a write error, if a secret is too large, if there are too many secrets, or if the
+/// lineages differ.
 pub fn seal_key_bundle<W: Write>(
     writer: W,
     keyring: &Keyring,
@@ -156,11 +155,11 @@ pub fn seal_key_bundle<W: Write>(
     Ok((bundle, content_key, writer))
 }
 
-/// Opens a key bundle. The content key comes from its wraps, whose names say which bundle it is.
+/// Decrypts a key bundle with the content key from its wrapped keys.
 ///
 /// # Errors
-/// What [`crate::verify_bytes`] finds; [`OpenError::Sealed`] when a record does not open,
-/// [`OpenError::Contents`] when one holds what no writer writes.
+/// Returns any error from [`crate::verify_bytes`], [`OpenError::Sealed`] if a record cannot be
+/// decrypted, and [`OpenError::Contents`] if a record has invalid content.
 pub fn open_key_bundle(
     file: &[u8],
     content_key: &ContentKey,
@@ -198,12 +197,12 @@ pub fn open_key_bundle(
     Ok(KeyBundle { file: verified, keyring, secrets })
 }
 
-/// The agent's check before a commit (invariant B4): the key bundle opens through its KEK wrap,
-/// holds every key and secret that the point needs, and its other wrap names the pinned recovery
-/// key. Sequence and id in `expect` are not compared: a point may keep an older key bundle.
+/// Checks a key bundle before a commit (invariant B4). The bundle must decrypt with the KEK and
+/// hold every key and secret that the backup needs, and its recovery wrap must name the pinned
+/// recovery key.
 ///
-/// # Errors
-/// What is missing or wrong, as [`OpenError`] names it.
+/// The sequence number and ID in `expect` are ignored, because a backup may reuse an older key
+/// bundle.
 pub fn check_key_bundle(
     key_file: &[u8],
     wraps_file: &[u8],
@@ -236,8 +235,8 @@ fn record_key(content_key: &ContentKey, index: u32) -> crate::secret::Secret32 {
     content_key.secret().derive(&[KEY_INFO, &index.to_le_bytes()])
 }
 
-/// Associated data of one record (invariant K2). With index and count in it, none can be left
-/// out or moved.
+/// Returns the associated data of one record (invariant K2). It includes the index and the record
+/// count, so records cannot be dropped or reordered.
 fn record_aad(header: &ClearHeader, index: u32) -> Vec<u8> {
     let kind = if index == 0 { RecordKind::Keyring } else { RecordKind::Secret };
     associated_data(&[

@@ -1,6 +1,6 @@
-//! The text form of key files: a few comment lines, a line with kind and version, `name value`
-//! lines and a checksum, so that a missing, shortened, damaged or mistaken file each says so.
-//! Works on text handed in; reading and writing files, and their modes, is the caller's.
+//! Text format of key files: comment lines, a line with the kind and version, `name value` lines,
+//! and a checksum. The format distinguishes missing, truncated, damaged and wrong key files. The
+//! caller handles file I/O and permissions.
 
 use proto_types::Code;
 use sha2::{Digest, Sha256};
@@ -8,48 +8,48 @@ use zeroize::Zeroizing;
 
 use crate::share::START as SHARE_START;
 
-/// Longest text that is looked at: a key file is well under one KiB.
+/// Maximum number of bytes that are parsed. A key file is well under 1 KiB.
 pub const MAX_KEY_FILE_BYTES: usize = 16 * 1024;
 
 const CHECKSUM_DOMAIN: &[u8] = b"strongroom key file v1\0";
 
-/// Why a text is not the key it should be.
+/// An error parsing a key file.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum KeyFileError {
-    /// Nothing is there.
+    /// The file has no content.
     #[error("the {what} is missing: the file contains no key")]
     Missing {
-        /// The key, as people call it.
+        /// Display name of the key.
         what: &'static str,
     },
-    /// A part of the key is not there.
+    /// Part of the key is missing.
     #[error("the {what} is truncated: {part} is missing or too short; use a complete copy")]
     TooShort {
-        /// The key, as people call it.
+        /// Display name of the key.
         what: &'static str,
-        /// The line that is missing or short.
+        /// The line that is missing or too short.
         part: &'static str,
     },
-    /// All is there, but it is not what was written.
+    /// The file is complete but corrupted.
     #[error("the {what} is damaged: {part} is invalid; use another copy")]
     Damaged {
-        /// The key, as people call it.
+        /// Display name of the key.
         what: &'static str,
-        /// The line that is wrong.
+        /// The invalid line.
         part: &'static str,
     },
-    /// Of this key, and of a newer program.
+    /// The file has the right kind of key, in a newer format.
     #[error("the {what} has unsupported format version {found}: use a newer strongroom")]
     Version {
-        /// The key, as people call it.
+        /// Display name of the key.
         what: &'static str,
-        /// Its version.
+        /// Format version of the file.
         found: u32,
     },
-    /// A key file, but of another key.
+    /// The file has a different kind of key.
     #[error("this file contains another kind of key ({found}), not the {what}")]
     WrongKind {
-        /// The key, as people call it.
+        /// Display name of the key.
         what: &'static str,
         /// The kind line found.
         found: String,
@@ -59,7 +59,7 @@ pub enum KeyFileError {
 }
 
 impl KeyFileError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -71,7 +71,8 @@ impl KeyFileError {
         }
     }
 
-    /// Whether the file may well hold a good key, of another kind or version: nobody is to put another in its place.
+    /// Returns whether the file may hold a valid key of another kind or version. Such a file must
+    /// not be overwritten.
     #[must_use]
     pub const fn is_of_another(&self) -> bool {
         matches!(self, Self::Version { .. } | Self::WrongKind { .. })
@@ -80,9 +81,9 @@ impl KeyFileError {
 
 /// One kind of key file.
 pub(crate) struct KeyFileKind {
-    /// How people call the key.
+    /// Display name of the key.
     pub(crate) what: &'static str,
-    /// First line that is no comment: kind and version.
+    /// The first non-comment line, which has the kind and version.
     pub(crate) kind: &'static str,
     /// Comment lines, without `# `.
     pub(crate) comment: &'static [&'static str],
@@ -91,7 +92,7 @@ pub(crate) struct KeyFileKind {
 }
 
 impl KeyFileKind {
-    /// Writes the text of a key.
+    /// Formats a key as text.
     pub(crate) fn print(&self, values: &[&[u8; 32]]) -> Zeroizing<String> {
         assert_eq!(values.len(), self.parts.len(), "one value per part");
         let mut text = KeyFileWriter::new(self);
@@ -101,7 +102,7 @@ impl KeyFileKind {
         text.finish()
     }
 
-    /// Reads the values out of a text.
+    /// Parses the values from a key file's text.
     pub(crate) fn parse(&self, text: &str) -> Result<Vec<Zeroizing<[u8; 32]>>, KeyFileError> {
         let mut reader = KeyFileReader::new(self, text)?;
         let mut values = Vec::with_capacity(self.parts.len());
@@ -114,13 +115,13 @@ impl KeyFileKind {
         Ok(values)
     }
 
-    /// Whether a text is of this kind, as far as its kind line says.
+    /// Returns whether a text has the kind line of this kind.
     pub(crate) fn is_kind_of(&self, text: &str) -> bool {
         lines(text).any(|line| line == self.kind)
     }
 
-    /// A text with the kind line of a version that is not known here. Not where the checksum is that of a known one:
-    /// then it is the digit that is damaged.
+    /// Returns an error if the text has the kind line of a newer version. Returns `None` if the
+    /// checksum matches a known version, because then the version digit is corrupted.
     fn of_newer(&self, text: &str) -> Option<KeyFileError> {
         let (line, (name, found)) = lines(text).find_map(|line| {
             let (name, found) = versioned(line)?;
@@ -143,8 +144,8 @@ impl KeyFileKind {
         })
     }
 
-    /// A first line that is not ours: another key's, the beginning of ours, or garbage. What it
-    /// says is repeated only when it is a kind we know, for it could be anybody's secret.
+    /// Classifies an unexpected first line as another kind of key, a truncation, or damage. The
+    /// line is quoted only if it is a known kind, because it could be a secret.
     fn not_the_kind(&self, found: &str) -> KeyFileError {
         let what = self.what;
         if let Some(kind) = KINDS.iter().find(|kind| **kind == found) {
@@ -162,13 +163,13 @@ impl KeyFileKind {
     }
 }
 
-/// Name and version of a kind line.
+/// Splits a kind line into its name and version.
 fn versioned(line: &str) -> Option<(&str, u32)> {
     let (name, version) = line.rsplit_once("-v")?;
     Some((name, version.parse().ok()?))
 }
 
-/// Whether the lines behind a kind line end with the checksum that they would have behind this one.
+/// Returns whether the lines end with the checksum that they would have under `kind`.
 fn has_checksum_of<'a>(kind: &str, lines: impl Iterator<Item = &'a str>) -> Option<bool> {
     let mut checksum = begin_checksum(kind);
     for line in lines {
@@ -182,7 +183,7 @@ fn has_checksum_of<'a>(kind: &str, lines: impl Iterator<Item = &'a str>) -> Opti
     None
 }
 
-/// The lines that mean something, of as much text as is looked at. Mails put `>` before what they quote.
+/// Returns the significant lines within the size limit. Strips the `>` prefix of quoted email.
 fn lines(text: &str) -> impl Iterator<Item = &str> {
     text.get(..MAX_KEY_FILE_BYTES.min(text.len()))
         .unwrap_or_default()
@@ -199,7 +200,7 @@ pub(crate) struct KeyFileWriter {
 
 impl KeyFileWriter {
     pub(crate) fn new(kind: &KeyFileKind) -> Self {
-        // Reserved at once, so that no reallocation leaves a copy of a key behind.
+        // Reserve the full size, so that no reallocation leaves a copy of a key behind.
         let mut text = Zeroizing::new(String::with_capacity(MAX_KEY_FILE_BYTES));
         for line in kind.comment {
             text.push_str("# ");
@@ -227,7 +228,7 @@ impl KeyFileWriter {
     }
 }
 
-/// Reads a key file part by part; nothing read counts before [`KeyFileReader::finish`].
+/// Reads a key file part by part. The values are not validated until [`KeyFileReader::finish`].
 pub(crate) struct KeyFileReader<'a> {
     what: &'static str,
     lines: Box<dyn Iterator<Item = &'a str> + 'a>,
@@ -238,7 +239,7 @@ impl<'a> KeyFileReader<'a> {
     pub(crate) fn new(kind: &KeyFileKind, text: &'a str) -> Result<Self, KeyFileError> {
         let what = kind.what;
         let first = lines(text).next().ok_or(KeyFileError::Missing { what })?;
-        // What else people have in the file does no harm: the checksum is of the key alone.
+        // Other text in the file is ignored, because the checksum covers only the key.
         let wanted = kind.kind;
         let mut lines = Box::new(lines(text).skip_while(move |line| *line != wanted));
         if lines.next().is_none() {
@@ -310,7 +311,7 @@ fn read_hex(
 ) -> Result<(), KeyFileError> {
     let line = line.ok_or(KeyFileError::TooShort { what, part })?;
     let Some((name, digits)) = line.split_once(' ') else {
-        // The beginning of the line that should be here is a cut; anything else is damage.
+        // A prefix of the expected line means truncation. Anything else is damage.
         return Err(if part.starts_with(line) {
             KeyFileError::TooShort { what, part }
         } else {

@@ -1,5 +1,5 @@
-//! A cluster's keys: KEK generations, DEKs, the blob-id secret, the signing key. The keyring
-//! travels only inside a key bundle; it draws randomness and reads time only when handed them.
+//! A cluster's keyring: KEK generations, DEKs, the blob ID secret and the signing key. It is stored
+//! only inside key bundles. The caller supplies randomness and the current time.
 
 use std::collections::BTreeSet;
 
@@ -24,7 +24,7 @@ pub(crate) struct Dek {
     pub(crate) generation: Generation,
     pub(crate) created: LogTime,
     pub(crate) key: Secret32,
-    /// The key after HKDF-Extract: done once, where every blob expands from it.
+    /// The result of HKDF-Extract, computed once and expanded for each blob.
     extracted: Hkdf<Sha256>,
 }
 
@@ -33,7 +33,7 @@ impl Dek {
         let extracted = key.hkdf();
         Self { id, generation, created, key, extracted }
     }
-    /// A key for one record.
+    /// Derives the key for one record.
     pub(crate) fn expand(&self, info: &[&[u8]]) -> Secret32 {
         expand(&self.extracted, info)
     }
@@ -48,18 +48,18 @@ pub(crate) struct KekEntry {
 /// All keys of one cluster and lineage. Never empty: there is always a current KEK and DEK.
 pub struct Keyring {
     lineage: u32,
-    /// By generation, ascending; the last is the current one.
+    /// In ascending order of generation. The last one is current.
     keks: Vec<KekEntry>,
-    /// By generation, ascending; the last is the current one.
+    /// In ascending order of generation. The last one is current.
     deks: Vec<Dek>,
     blob_id_secret: Secret32,
-    /// The HMAC state after the secret was taken in.
+    /// HMAC state, initialized with the blob ID secret.
     blob_id_mac: Hmac<Sha256>,
     signing: SigningKey,
 }
 
 impl Keyring {
-    /// A new keyring for a new lineage, with a first DEK and blob-id secret of its own.
+    /// Creates the keyring of a new lineage, with a new DEK and blob ID secret.
     #[must_use]
     pub fn create(
         lineage: u32,
@@ -88,46 +88,46 @@ impl Keyring {
         Self { lineage, keks, deks, blob_id_secret, blob_id_mac, signing }
     }
 
-    /// How often the chain of keys was begun anew.
+    /// Returns the number of times the key chain was restarted.
     #[must_use]
     pub const fn lineage(&self) -> u32 {
         self.lineage
     }
-    /// The cluster's signing key.
+    /// Returns the cluster's signing key.
     #[must_use]
     pub const fn signing_key(&self) -> &SigningKey {
         &self.signing
     }
 
-    /// The id of a plaintext.
+    /// Computes the blob ID of a plaintext.
     #[must_use]
     pub fn blob_id(&self, plaintext: &[u8]) -> BlobId {
         let mut mac = self.blob_id_mac.clone();
         mac.update(plaintext);
         BlobId::from_bytes(mac.finalize().into_bytes().into())
     }
-    /// A plaintext with its id, to be sealed under this keyring if the id is not known yet.
+    /// Pairs a plaintext with its ID, so that the caller can encrypt it only if the ID is new.
     #[must_use]
     pub fn identify<'a>(&self, plaintext: &'a [u8]) -> PlainBlob<'a> {
         PlainBlob { id: self.blob_id(plaintext), plaintext }
     }
 
-    /// The DEK that new blobs are sealed under.
+    /// Returns the DEK that encrypts new blobs.
     #[must_use]
     pub fn current_dek(&self) -> DekId {
         self.current().id
     }
-    /// The ids of all DEKs, sorted, as headers name them.
+    /// Returns the IDs of all DEKs, sorted as in bundle headers.
     #[must_use]
     pub fn dek_ids(&self) -> Vec<DekId> {
         self.deks.iter().map(|dek| dek.id).collect::<BTreeSet<_>>().into_iter().collect()
     }
-    /// Whether it opens what is sealed under this DEK.
+    /// Returns whether the keyring has this DEK.
     #[must_use]
     pub fn has_dek(&self, id: &DekId) -> bool {
         self.dek(id).is_some()
     }
-    /// Whether the current DEK is 30 days old, so that [`Keyring::add_dek`] is due.
+    /// Returns whether the current DEK is 30 days old, so that [`Keyring::add_dek`] is due.
     #[must_use]
     pub fn dek_due(&self, now: LogTime) -> bool {
         now.millis_since(self.current().created) >= DEK_LIFETIME_MILLIS
@@ -135,7 +135,7 @@ impl Keyring {
     /// Adds a new DEK, which becomes the current one.
     ///
     /// # Errors
-    /// [`SealError::TooManyDeks`] when a header could not name them all: see
+    /// Returns [`SealError::TooManyDeks`] if a header could not list all DEKs. See
     /// [`Keyring::retain_deks`].
     pub fn add_dek(&mut self, now: LogTime, random: &dyn Random) -> Result<DekId, SealError> {
         if self.deks.len() >= MAX_DEK_IDS {
@@ -147,20 +147,20 @@ impl Keyring {
         self.deks.push(dek);
         Ok(id)
     }
-    /// Drops DEKs that no blob of the point to be committed is sealed under; the current one
-    /// stays. Older points keep theirs in their own key bundles.
+    /// Drops the DEKs that the next backup does not need, except the current one. Older backups
+    /// keep theirs in their own key bundles.
     pub fn retain_deks(&mut self, needed: &BTreeSet<DekId>) {
         let current = self.current_dek();
         self.deks.retain(|dek| dek.id == current || needed.contains(&dek.id));
     }
 
-    /// The generation of the KEK that new key bundles are wrapped under.
+    /// Returns the generation of the KEK that wraps new key bundles.
     #[must_use]
     pub fn kek_generation(&self) -> Generation {
         self.current_kek().generation
     }
-    /// The newest generation of this KEK, if the keyring knows it: one that was taken back has several. Takes
-    /// constant time per generation.
+    /// Returns the newest generation of this KEK, if the keyring has it. A KEK that was reinstated
+    /// has several generations. Each comparison takes constant time.
     #[must_use]
     pub fn generation_of(&self, kek: &Kek) -> Option<Generation> {
         let offered = kek.secret().expose();
@@ -170,11 +170,11 @@ impl Keyring {
             .find(|entry| bool::from(entry.kek.secret().expose()[..].ct_eq(&offered[..])))
             .map(|entry| entry.generation)
     }
-    /// All KEKs with their generations, ascending: what is needed to go on without the cluster.
+    /// Returns all KEKs in ascending order of generation, for recovery without the cluster.
     pub fn keks(&self) -> impl Iterator<Item = (Generation, &Kek)> {
         self.keks.iter().map(|entry| (entry.generation, &entry.kek))
     }
-    /// Adds a KEK as the current generation; one that already is current changes nothing.
+    /// Adds a KEK as the current generation. Does nothing if it is already current.
     pub fn add_kek(&mut self, kek: &Kek) -> Generation {
         let current = self.kek_generation();
         if self.generation_of(kek) == Some(current) {
@@ -189,7 +189,7 @@ impl Keyring {
         self.deks.last().expect("a keyring has a current DEK")
     }
     pub(crate) fn dek(&self, id: &DekId) -> Option<&Dek> {
-        // The current one first: nearly all blobs are sealed under it.
+        // Search from the newest, because the current DEK encrypts nearly all blobs.
         self.deks.iter().rev().find(|dek| dek.id == *id)
     }
     pub(crate) fn current_kek(&self) -> &KekEntry {

@@ -1,5 +1,5 @@
-//! The serialised form of a keyring (protobuf), as it is sealed into a key bundle. Separate from
-//! the keyring itself, so that bytes of a file become keys only here, checked.
+//! Protobuf serialization of a keyring, as stored in a key bundle. This is the only place where
+//! file bytes are validated and turned into a keyring.
 
 use prost::Message;
 use proto_types::{DekId, Generation, LogTime, MAX_DEK_IDS};
@@ -65,7 +65,7 @@ impl Drop for DekWire {
     }
 }
 
-/// The bytes of a keyring.
+/// Serializes a keyring.
 pub(crate) fn encode(keyring: &Keyring) -> Zeroizing<Vec<u8>> {
     let wire = KeyringWire {
         lineage: keyring.lineage(),
@@ -90,11 +90,12 @@ pub(crate) fn encode(keyring: &Keyring) -> Zeroizing<Vec<u8>> {
         blob_id_secret: keyring.blob_id_secret().expose().to_vec(),
         signing_seed: keyring.signing_key().seed().to_vec(),
     };
-    // Allocated at its exact length: no copy of a key is left behind by growing.
+    // The buffer is allocated at its exact length, so no reallocation leaves a copy of a key
+    // behind.
     Zeroizing::new(wire.encode_to_vec())
 }
 
-/// The keyring of the bytes; what is wrong with it otherwise.
+/// Parses and validates a keyring, or returns a description of the problem.
 pub(crate) fn decode(bytes: &[u8]) -> Result<Keyring, &'static str> {
     let wire = KeyringWire::decode(bytes).map_err(|_| "cannot parse the keyring")?;
     let keks = wire

@@ -1,7 +1,8 @@
-//! The keys that people and agents hold: KEK, signing key, recovery key, and the content key of
-//! one key bundle. Secret ones are wiped on drop and neither `Clone` nor `Debug`.
-//! Where they are stored is the caller's; their text form is in `key_file`, the recovery key's
-//! public halves are in `recovery_public`, its shares in `share` and `share_set`.
+//! Key types: the KEK, the signing key, the recovery key, and a key bundle's content key. Secret
+//! keys are zeroized on drop and implement neither `Clone` nor `Debug`.
+//!
+//! The caller stores the keys. See `key_file` for their text format, `recovery_public` for the
+//! public recovery keys, and `share` and `share_set` for recovery key shares.
 
 use ed25519_dalek::Signer;
 use hpke::kem::X25519HkdfSha256;
@@ -15,7 +16,7 @@ use crate::key_file::{KEK_KIND, KeyFileError, KeyFileKind, RECOVERY_SECRET_KIND,
 use crate::recovery_public::RecoveryPublic;
 use crate::secret::Secret32;
 
-/// The KEM that seals to the recovery key.
+/// The KEM that encrypts to the recovery key.
 pub(crate) type RecoveryKem = X25519HkdfSha256;
 
 const HPKE_INFO: &[u8] = b"strongroom recovery hpke v1";
@@ -48,28 +49,25 @@ const RECOVERY_SECRET_FILE: KeyFileKind = KeyFileKind {
     ],
     parts: &["seed"],
 };
-/// A cluster's key encryption key: wraps the content key of each key bundle.
+/// A cluster's key encryption key, which wraps the content key of each key bundle.
 pub struct Kek(Secret32);
 
 impl Kek {
-    /// Draws a fresh one.
+    /// Generates a random key.
     #[must_use]
     pub fn generate(random: &dyn Random) -> Self {
         Self(Secret32::random(random))
     }
-    /// Reads the text form.
-    ///
-    /// # Errors
-    /// When the text is empty, cut short, damaged or another key.
+    /// Parses the text form. Fails if it is empty, truncated, damaged or another kind of key.
     pub fn from_text(text: &str) -> Result<Self, KeyFileError> {
         one_part(&KEK_FILE, text).map(Self)
     }
-    /// The text form, as it stands in the file or Secret `strongroom-store-secret`.
+    /// Returns the text form, as stored in the key file or the `strongroom-store-secret` Secret.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         KEK_FILE.print(&[self.0.expose()])
     }
-    /// Whether it is this one. Takes the same time whatever differs.
+    /// Compares two keys in constant time.
     #[must_use]
     pub fn is(&self, other: &Self) -> bool {
         self.0.expose()[..].ct_eq(&other.0.expose()[..]).into()
@@ -82,33 +80,30 @@ impl Kek {
     }
 }
 
-/// A cluster's Ed25519 key, which signs headers and statements of unchanged points.
+/// A cluster's Ed25519 key, which signs bundle headers and statements of unchanged backups.
 pub struct SigningKey(Box<ed25519_dalek::SigningKey>);
 
 impl SigningKey {
-    /// Draws a fresh one.
+    /// Generates a random key.
     #[must_use]
     pub fn generate(random: &dyn Random) -> Self {
         Self::from_seed(&Secret32::random(random))
     }
-    /// Reads the text form.
-    ///
-    /// # Errors
-    /// When the text is empty, cut short, damaged or another key.
+    /// Parses the text form. Fails if it is empty, truncated, damaged or another kind of key.
     pub fn from_text(text: &str) -> Result<Self, KeyFileError> {
         one_part(&SIGNING_FILE, text).map(|seed| Self::from_seed(&seed))
     }
-    /// The text form.
+    /// Returns the text form.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         SIGNING_FILE.print(&[self.0.as_bytes()])
     }
-    /// The public half.
+    /// Returns the public key.
     #[must_use]
     pub fn public(&self) -> SigningPublicKey {
         SigningPublicKey::from_bytes(self.0.verifying_key().to_bytes())
     }
-    /// Signs that a point equals its predecessor.
+    /// Signs a statement that a backup equals its predecessor.
     #[must_use]
     pub fn sign_statement(&self, statement: &PointStatement) -> [u8; 64] {
         self.0.sign(&statement.signing_input()).to_bytes()
@@ -127,7 +122,7 @@ impl SigningKey {
     }
 }
 
-/// The key that one key bundle's body is sealed under; wrapped in its wraps file.
+/// The key that encrypts one key bundle's body. It is stored in the bundle's wrapped keys.
 pub struct ContentKey(Secret32);
 
 impl ContentKey {
@@ -142,28 +137,26 @@ impl ContentKey {
     }
 }
 
-/// The fleet's recovery key: a seed from which the HPKE key pair and the signing key derive.
+/// The fleet's recovery key: a seed from which the HPKE key pair and the signing key are derived.
 pub struct RecoverySecret(Secret32);
 
 impl RecoverySecret {
-    /// Draws a fresh one.
+    /// Generates a random key.
     #[must_use]
     pub fn generate(random: &dyn Random) -> Self {
         Self(Secret32::random(random))
     }
-    /// Reads the text form, `recovery.key`.
-    ///
-    /// # Errors
-    /// When the text is empty, cut short, damaged or another key.
+    /// Parses the contents of `recovery.key`. Fails if they are empty, truncated, damaged or
+    /// another kind of key.
     pub fn from_text(text: &str) -> Result<Self, KeyFileError> {
         one_part(&RECOVERY_SECRET_FILE, text).map(Self)
     }
-    /// The text form, `recovery.key`.
+    /// Returns the contents of `recovery.key`.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         RECOVERY_SECRET_FILE.print(&[self.0.expose()])
     }
-    /// The public halves, which coordinators and agents may know.
+    /// Returns the public keys, which coordinators and agents may hold.
     #[must_use]
     pub fn public(&self) -> RecoveryPublic {
         let (_, hpke) = self.hpke_pair();

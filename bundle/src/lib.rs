@@ -1,15 +1,19 @@
-//! The sealed format of strongroom, version 1: sealing, signing, verifying and opening bundle
-//! files. The only package that can open one. No I/O: it works on readers, writers and slices
-//! that are handed in, with the clock's time and the randomness that are handed in. The layout
-//! is written to the byte in `docs/formats.md`.
+//! strongroom's encrypted bundle format, version 1: encryption, signing, verification and
+//! decryption of bundle files. This is the only crate that can decrypt a bundle.
 //!
-//! A recovery point is four files: a config bundle with the items' blobs ([`ConfigSealer`],
-//! [`BlobOpener`]), a manifest that lists them ([`seal_manifest`], [`open_manifest`]), a key
-//! bundle with the keys and the sources' secrets ([`seal_key_bundle`], [`open_key_bundle`]), and
-//! its wraps ([`seal_wraps`], [`open_wraps_with_kek`], [`open_wraps_with_recovery`]).
+//! The crate performs no I/O of its own. The caller supplies readers, writers, slices, the current
+//! time and randomness. `docs/formats.md` specifies the byte layout.
 //!
-//! The recovery key is kept as shares ([`RecoverySecret::split`], [`RecoverySecret::from_shares`],
-//! [`RecoveryShare`]); what may be known of them is in `recovery.pub` ([`RecoveryPublicFile`]).
+//! A backup consists of four files:
+//! - a config bundle with the items' blobs ([`ConfigSealer`], [`BlobOpener`])
+//! - a manifest that lists the items ([`seal_manifest`], [`open_manifest`])
+//! - a key bundle with the keys and the sources' secrets ([`seal_key_bundle`], [`open_key_bundle`])
+//! - the key bundle's wrapped keys ([`seal_wraps`], [`open_wraps_with_kek`],
+//!   [`open_wraps_with_recovery`])
+//!
+//! The recovery key is stored as shares ([`RecoverySecret::split`],
+//! [`RecoverySecret::from_shares`], [`RecoveryShare`]). Their public information is in
+//! `recovery.pub` ([`RecoveryPublicFile`]).
 
 mod admission;
 mod authority;
@@ -75,7 +79,7 @@ pub use wraps::{
     seal_wraps,
 };
 
-/// A bundle is sealed under the keyring of its own lineage.
+/// Checks that a bundle is encrypted with the keyring of its own lineage.
 fn check_lineage(keyring: &Keyring, identity: &Identity) -> Result<(), SealError> {
     if keyring.lineage() == identity.lineage {
         return Ok(());

@@ -1,6 +1,8 @@
-//! What a recovery point consists of: its items, where their blobs are, what was proved. Domain
-//! types and their validity; the bytes are in `manifest_wire`, the file in `manifest_file`.
-//! All of it is plaintext: it exists in memory of whoever holds the keys, and sealed.
+//! Manifest types and validation: a backup's items, the locations of their blobs, and the status of
+//! each source.
+//!
+//! See `manifest_wire` for the serialization and `manifest_file` for the file format. A manifest is
+//! plaintext, so it exists only encrypted or in the memory of a process that has the keys.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,47 +12,47 @@ use crate::blob::{BlobId, BlobRef};
 use crate::key_bundle::KeyNeeds;
 use crate::record::{MAX_BLOB_BYTES, MAX_SEALED_BYTES, MIN_SEALED_BYTES};
 
-/// Longest source label, in bytes.
+/// Maximum length of a source label in bytes.
 pub const MAX_SOURCE_BYTES: usize = 255;
 
-/// Why a manifest is not valid. Items are named by their place, not by their path, because
-/// errors are logged and paths are plaintext (invariant K1).
+/// A manifest validation error. Items are identified by index instead of path, because errors are
+/// logged and paths are plaintext (invariant K1).
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ManifestError {
-    /// An item contradicts itself.
+    /// An item is inconsistent.
     #[error("item {index} of the manifest is not valid: {what}")]
     Item {
-        /// Its place in the list, from 0.
+        /// Zero-based index in the list.
         index: usize,
-        /// What is wrong.
+        /// Description of the problem.
         what: &'static str,
     },
-    /// A list is not sorted by source and path, or holds a key twice.
+    /// A list is not sorted by source and path, or has a duplicate key.
     #[error("{list} {index} of the manifest is out of order or duplicated")]
     Order {
         /// "item" or "removed item".
         list: &'static str,
-        /// Its place in the list, from 0.
+        /// Zero-based index in the list.
         index: usize,
     },
-    /// Something outside the lists is wrong.
+    /// A field outside the lists is invalid.
     #[error("the manifest is not valid: {what}")]
     Field {
-        /// What is wrong.
+        /// Description of the problem.
         what: &'static str,
     },
-    /// The totals are not those of the items.
+    /// The totals do not match the items.
     #[error("the manifest's totals do not match its items")]
     Totals,
-    /// A delta was to be merged with another manifest than its base.
+    /// A delta was merged with a manifest other than its base.
     #[error("the incremental manifest is based on manifest {expected}, not {found}")]
     WrongBase {
         /// The base that the delta names.
         expected: BundleId,
-        /// The manifest at hand.
+        /// The manifest that was provided.
         found: BundleId,
     },
-    /// A full manifest where a delta is needed, or the other way round.
+    /// A full manifest was provided instead of a delta, or vice versa.
     #[error("found a {found} manifest, but expected a {expected} manifest")]
     WrongForm {
         /// "full" or "delta".
@@ -61,7 +63,7 @@ pub enum ManifestError {
 }
 
 impl ManifestError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -73,20 +75,20 @@ impl ManifestError {
     }
 }
 
-/// The list of a recovery point's items, whole or as the change against a full one.
+/// The items of a backup, either as a full list or as a delta against a full manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Manifest {
-    /// The recovery point.
+    /// Sequence number of the backup.
     pub sequence: Sequence,
-    /// The key bundle that opens the point.
+    /// The key bundle that decrypts the backup.
     pub key_bundle: BundleId,
     /// Full or delta.
     pub form: Form,
     /// Full: all items. Delta: those added or changed since the base. Sorted by key.
     pub items: Vec<Item>,
-    /// Totals of the whole point, for a delta too.
+    /// Totals of the whole backup, even in a delta.
     pub totals: Totals,
-    /// What was proved, one per source, sorted by source.
+    /// The status of each source, sorted by source.
     pub proofs: Vec<Proof>,
     /// Full: the metadata of every source that has any. Delta: only the entries that differ from the base, where
     /// an empty value removes the entry.
@@ -97,22 +99,22 @@ pub struct Manifest {
 /// of source defines its own encoding. Older releases ignore it.
 pub type SourceMetadata = BTreeMap<String, Vec<u8>>;
 
-/// Whether a manifest is the whole list.
+/// Whether a manifest is full or a delta.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Form {
-    /// The whole list.
+    /// Lists all items.
     Full,
     /// The difference from a full manifest, never from another delta.
     Delta {
         /// The full manifest.
         base: BundleId,
-        /// Keys of the base's items that are gone, sorted.
+        /// Sorted keys of the base's items that were removed.
         removed: Vec<ItemKey>,
     },
 }
 
 impl Form {
-    /// "full" or "delta".
+    /// Returns "full" or "delta".
     #[must_use]
     pub const fn as_str(&self) -> &'static str {
         match self {
@@ -120,7 +122,7 @@ impl Form {
             Self::Delta { .. } => "delta",
         }
     }
-    /// The base of a delta, zero when full, as the clear header has it.
+    /// Returns the base of a delta, or zero for a full manifest, as in the clear header.
     #[must_use]
     pub const fn base(&self) -> BundleId {
         match self {
@@ -136,19 +138,19 @@ impl Form {
     }
 }
 
-/// Counts over all items of a point.
+/// Counts over all items of a backup.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Totals {
-    /// Items.
+    /// Number of items.
     pub items: u64,
-    /// Items that are files.
+    /// Number of items that are files.
     pub files: u64,
     /// Sum of the items' sizes, in bytes.
     pub bytes: u64,
 }
 
 impl Totals {
-    /// Counts a list.
+    /// Computes the totals of a list of items.
     #[must_use]
     pub fn of<'a>(items: impl IntoIterator<Item = &'a Item>) -> Self {
         items.into_iter().fold(Self::default(), |sum, item| Self {
@@ -159,41 +161,41 @@ impl Totals {
     }
 }
 
-/// What was proved of one source's part of a point.
+/// The backup status of one source.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Proof {
     /// The source's label.
     pub source: String,
-    /// What was proved.
+    /// The source's status.
     pub state: ProofState,
 }
 
-/// Whether a source's part was opened and found complete.
+/// Whether a source was read fully and passed its checks.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum ProofState {
-    /// Opened, complete.
+    /// The source is complete.
     Proved,
-    /// Not proved, and why.
+    /// The source is incomplete, for the given reason.
     Unproved(String),
-    /// Known to be incomplete or broken, and why.
+    /// The source failed, for the given reason.
     Failed(String),
 }
 
-/// Names an item within a point.
+/// Identifies an item within a backup.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ItemKey {
     /// Label of the source, 1 to 255 bytes.
     pub source: String,
-    /// Path within the source: any bytes; empty for the source's root itself.
+    /// Path within the source, as arbitrary bytes. Empty for the source's root.
     pub path: Vec<u8>,
 }
 
-/// One restorable thing.
+/// The smallest restorable unit of a backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Item {
     /// Source and path.
     pub key: ItemKey,
-    /// What it is.
+    /// Type of the item.
     pub kind: ItemKind,
     /// Permission bits.
     pub mode: u32,
@@ -201,21 +203,21 @@ pub struct Item {
     pub uid: u32,
     /// Numeric group.
     pub gid: u32,
-    /// Time of last change of the contents.
+    /// Modification time of the content.
     pub modified: FileTime,
-    /// Target of a symbolic link, any bytes; empty for all else.
+    /// Target of a symbolic link, as arbitrary bytes. Empty for other kinds.
     pub link_target: Vec<u8>,
-    /// Items with the same number are one file under several names.
+    /// Hard link group. Items with the same number are the same file.
     pub hard_link: Option<u64>,
     /// Extended attributes, sorted by name.
     pub xattrs: Vec<Xattr>,
-    /// Bytes of content, holes included.
+    /// Size of the content in bytes, including holes.
     pub size: u64,
     /// The content in order; the lengths add up to `size`.
     pub content: Vec<Piece>,
 }
 
-/// What an item is.
+/// The type of an item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum ItemKind {
     /// A file, or any item that is a sequence of bytes.
@@ -224,16 +226,16 @@ pub enum ItemKind {
     Directory,
     /// A symbolic link.
     Symlink,
-    /// A Kubernetes object: a sequence of bytes, its JSON in normal form.
+    /// A Kubernetes object, stored as normalized JSON.
     Object,
-    /// Something within a snapshot that another item of its source holds, as a secret of Vault. It has no
-    /// content: its extended attributes tell of it.
+    /// An entry within a snapshot that another item of the source holds, such as a Vault secret. It
+    /// has no content, and is described by its extended attributes.
     Record,
-    /// A kind that a newer program wrote, by its number, from 6.
+    /// A kind from a newer version, identified by its number (6 or higher).
     Other(u32),
 }
 
-/// A time as file systems keep it.
+/// A file system timestamp.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct FileTime {
     /// Seconds since the Unix epoch, negative before.
@@ -254,42 +256,42 @@ pub struct Xattr {
 /// A piece of an item's content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Piece {
-    /// Bytes that are sealed somewhere.
+    /// Data stored in an encrypted blob.
     Blob {
-        /// The blob.
+        /// ID of the blob.
         id: BlobId,
-        /// Its length.
+        /// Length of the plaintext in bytes.
         plain_len: u32,
-        /// Where it is.
+        /// Location of the blob.
         location: Location,
     },
-    /// Zeros, stored nowhere.
+    /// A run of zeros that is not stored.
     Hole {
-        /// How many.
+        /// Length in bytes.
         len: u64,
     },
 }
 
-/// Where a blob is.
+/// The location of a blob.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 pub enum Location {
     /// In a config bundle.
     Config {
-        /// The bundle.
+        /// ID of the bundle.
         bundle: BundleId,
-        /// The DEK it is sealed under.
+        /// The DEK that encrypts the blob.
         dek: DekId,
-        /// Where its record begins in the file.
+        /// Offset of the record in the file.
         offset: u64,
-        /// Bytes of ciphertext and tag.
+        /// Length of the ciphertext and tag in bytes.
         sealed_len: u32,
     },
-    /// Among the secrets of the point's key bundle.
+    /// Among the secrets of the backup's key bundle.
     Key,
 }
 
 impl Piece {
-    /// A blob that was sealed into a config bundle.
+    /// Creates a piece for a blob in a config bundle.
     #[must_use]
     pub const fn in_config(bundle: BundleId, blob: &BlobRef) -> Self {
         Self::Blob {
@@ -303,7 +305,7 @@ impl Piece {
             },
         }
     }
-    /// Bytes of content.
+    /// Returns the content length in bytes.
     #[must_use]
     pub const fn plain_len(&self) -> u64 {
         match self {
@@ -311,7 +313,7 @@ impl Piece {
             Self::Hole { len } => *len,
         }
     }
-    /// Bundle and reference of a piece in a config bundle.
+    /// Returns the bundle and blob reference, if the piece is in a config bundle.
     #[must_use]
     pub const fn config_blob(&self) -> Option<(BundleId, BlobRef)> {
         match *self {
@@ -326,7 +328,7 @@ impl Piece {
 }
 
 impl ItemKind {
-    /// Whether the item is a sequence of bytes, which a directory keeps as a file.
+    /// Returns whether the item has byte content, which is restored to a directory as a file.
     #[must_use]
     pub const fn is_bytes(self) -> bool {
         matches!(self, Self::File | Self::Object)
@@ -334,7 +336,7 @@ impl ItemKind {
 }
 
 impl Item {
-    /// Whether the contents are equal: same bytes, wherever they are stored.
+    /// Returns whether two items have the same content, regardless of where it is stored.
     #[must_use]
     pub fn same_content(&self, other: &Self) -> bool {
         let stored = |piece: &Piece| match *piece {
@@ -347,11 +349,11 @@ impl Item {
             && self.content.iter().map(stored).eq(other.content.iter().map(stored))
     }
 
-    /// Whether all but the contents is equal.
+    /// Returns whether two items are equal apart from their content.
     #[must_use]
     pub fn same_metadata(&self, other: &Self) -> bool {
         if (self.kind, other.kind) == (ItemKind::Record, ItemKind::Record) {
-            // What a record has beside its content is when that changed.
+            // A record's only metadata is the time at which its content changed.
             return self.modified == other.modified || !self.same_content(other);
         }
         self.kind == other.kind
@@ -416,15 +418,12 @@ impl Piece {
 }
 
 impl Manifest {
-    /// Whether the manifest holds together; sealing and opening ask.
-    ///
-    /// # Errors
-    /// The first thing that does not.
+    /// Validates the manifest and returns the first error. Runs on both encryption and decryption.
     pub fn check(&self) -> Result<(), ManifestError> {
         self.check_with(self.items.iter())
     }
 
-    /// The same with other items than its own.
+    /// Validates the manifest with `items` in place of its own.
     pub(crate) fn check_with<'a>(
         &self,
         items: impl Iterator<Item = &'a Item> + Clone,
@@ -460,14 +459,15 @@ impl Manifest {
         }
     }
 
-    /// The config bundles that the listed items are in. A delta's point needs its base's too.
+    /// Returns the config bundles that hold the listed items. A delta backup also needs those of
+    /// its base.
     #[must_use]
     pub fn config_bundles(&self) -> BTreeSet<BundleId> {
         self.pieces().filter_map(Piece::config_blob).map(|(bundle, _)| bundle).collect()
     }
 
-    /// What the listed items need of the key bundle. The DEKs of the manifest files themselves,
-    /// a delta's base included, are needed besides: see [`KeyNeeds::add_file`].
+    /// Returns the keys and secrets that the listed items require. The DEKs of the manifest files,
+    /// including a delta's base, are also required: see [`KeyNeeds::add_file`].
     #[must_use]
     pub fn key_needs(&self) -> KeyNeeds {
         KeyNeeds::of(&self.items)
@@ -478,7 +478,7 @@ impl Manifest {
     }
 }
 
-/// Whether keys are sorted, and none is there twice.
+/// Checks that keys are sorted and unique.
 fn check_order<'a>(
     list: &'static str,
     keys: impl Iterator<Item = &'a ItemKey>,

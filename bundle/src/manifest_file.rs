@@ -1,5 +1,6 @@
-//! The manifest file: the manifest's stream cut into sealed records, each bound to its place and
-//! to the number of all, so that none can be left out, added or moved (invariants K2, K3).
+//! Manifest file format. The serialized manifest is split into encrypted records. Each record is
+//! bound to its index and the total count, so records cannot be dropped, added or reordered
+//! (invariants K2, K3).
 
 use std::io::Write;
 
@@ -18,26 +19,25 @@ use crate::record::{self, associated_data};
 use crate::verify::{Verified, records, verify_bytes};
 use crate::{OpenError, SealError, check_lineage};
 
-/// Bytes of the stream in each record but the last.
+/// Plaintext size of every record except the last.
 const PIECE_BYTES: usize = 1 << 20;
 
 const AAD_DOMAIN: &[u8] = b"strongroom manifest record v1";
 const KEY_INFO: &[u8] = b"strongroom manifest record key v1";
 
-/// A manifest file that was opened.
+/// A decrypted manifest file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenedManifest {
-    /// The file.
+    /// The verified file.
     pub file: Verified,
-    /// What it lists.
+    /// The parsed manifest.
     pub manifest: Manifest,
 }
 
-/// Writes a manifest. `predecessor` is the manifest before, zero for the first.
+/// Writes a manifest. `predecessor` is the previous manifest, or zero for the first.
 ///
-/// # Errors
-/// When the writer fails, the manifest is not valid or of another sequence than the identity, or
-/// the lineages differ.
+/// Fails on a write error, if the manifest is invalid, or if its sequence number or the keyring's
+/// lineage does not match the identity.
 pub fn seal_manifest<W: Write>(
     writer: W,
     keyring: &Keyring,
@@ -50,11 +50,11 @@ pub fn seal_manifest<W: Write>(
     seal_list(writer, keyring, identity, predecessor, manifest, items, random)
 }
 
-/// Writes a manifest with other items than its own, which need not be in one list: of very many there is no room
-/// for two. They are walked several times.
+/// Writes a manifest with `items` in place of its own, so that a very large list need not be
+/// copied. The iterator is traversed several times.
 ///
 /// # Errors
-/// As [`seal_manifest`].
+/// Same as [`seal_manifest`].
 pub fn seal_list<'a, W: Write>(
     writer: W,
     keyring: &Keyring,
@@ -95,7 +95,7 @@ pub fn seal_list<'a, W: Write>(
         let record = record::seal(&mut encoder, &key, &aad, piece, Encoding::Compress, random)?;
         file.record(&record).map(|_| ())
     };
-    // No more than it takes: all of it is wiped.
+    // Allocate no more than necessary, because the whole buffer is zeroized.
     let room = usize::try_from(stream_bytes).map_or(PIECE_BYTES, |bytes| bytes.min(PIECE_BYTES));
     let mut piece = Zeroizing::new(Vec::with_capacity(room));
     stream.write(|mut message| {
@@ -116,12 +116,12 @@ pub fn seal_list<'a, W: Write>(
     file.finish(header, signing)
 }
 
-/// Verifies and opens a manifest file.
+/// Verifies and decrypts a manifest file.
 ///
 /// # Errors
-/// What [`verify_bytes`] finds; [`OpenError::UnknownDek`] with another point's keyring;
-/// [`OpenError::Sealed`] when a record does not open, [`OpenError::Manifest`] when what they
-/// hold is not valid.
+/// Returns any error from [`verify_bytes`], [`OpenError::UnknownDek`] if the keyring is from
+/// another backup, [`OpenError::Sealed`] if a record cannot be decrypted, and
+/// [`OpenError::Manifest`] if the content is invalid.
 pub fn open_manifest(
     file: &[u8],
     keyring: &Keyring,

@@ -1,5 +1,5 @@
-//! From manifests to manifests: a delta against a full base, base and delta merged, and what
-//! changed between two points. Pure functions over sorted lists.
+//! Delta manifests and diffs: computes a delta against a full base, merges a delta with its base,
+//! and compares two backups. These are pure functions over sorted lists.
 
 use std::cmp::Ordering;
 
@@ -7,13 +7,12 @@ use proto_types::BundleId;
 
 use crate::manifest::{Form, Item, ItemKey, Manifest, ManifestError, Totals};
 
-/// The whole list of a delta's point: the base's items, those removed left out, those added or
-/// changed replaced. What comes out has the delta's sequence, key bundle and proofs, and the
-/// delta's totals must be its own.
+/// Applies a delta to its base and returns the full manifest. The result has the delta's sequence
+/// number, key bundle and source statuses, and must match the delta's totals.
 ///
 /// # Errors
-/// [`ManifestError::WrongBase`] or [`ManifestError::WrongForm`] when they do not belong
-/// together, [`ManifestError::Totals`] when the result is not what the delta's sealer had.
+/// Returns [`ManifestError::WrongBase`] or [`ManifestError::WrongForm`] if the manifests do not
+/// belong together, and [`ManifestError::Totals`] if the result does not match the delta's totals.
 pub fn merge(
     base_id: BundleId,
     base: Manifest,
@@ -62,11 +61,11 @@ pub fn merge(
     })
 }
 
-/// The delta of a full list against a full base: what [`merge`] undoes. An item whose blobs only
-/// moved counts as changed.
+/// Computes the delta of a full manifest against a full base, which is the inverse of [`merge`]. An
+/// item whose blobs only moved counts as changed.
 ///
 /// # Errors
-/// [`ManifestError::WrongForm`] when one of them is a delta.
+/// Returns [`ManifestError::WrongForm`] if either manifest is a delta.
 pub fn delta(
     base_id: BundleId,
     base: &Manifest,
@@ -97,31 +96,32 @@ pub fn delta(
     })
 }
 
-/// What is different between two lists.
+/// The differences between two item lists.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Diff<'a> {
-    /// Only in the newer.
+    /// Items that are only in the newer list.
     pub added: Vec<&'a Item>,
-    /// Only in the older.
+    /// Items that are only in the older list.
     pub removed: Vec<&'a Item>,
-    /// In both, and different.
+    /// Items that are in both lists and differ.
     pub changed: Vec<Change<'a>>,
 }
 
-/// An item that two points hold differently.
+/// An item that differs between two backups.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Change<'a> {
-    /// As it was.
+    /// The older version.
     pub old: &'a Item,
-    /// As it is.
+    /// The newer version.
     pub new: &'a Item,
-    /// Bytes or link target differ. Always so between lineages, whose blob ids do not compare.
+    /// Whether the content or link target differs. Blob IDs are not comparable across lineages, so
+    /// content always differs between them.
     pub content: bool,
-    /// Mode, owner, time, links or extended attributes differ.
+    /// Whether the mode, owner, time, hard links or extended attributes differ.
     pub metadata: bool,
 }
 
-/// Compares two sorted lists of one cluster; where blobs are stored makes no difference.
+/// Compares two sorted item lists of one cluster, ignoring where their blobs are stored.
 #[must_use]
 pub fn diff<'a>(old: &'a [Item], new: &'a [Item]) -> Diff<'a> {
     let mut diff = Diff::default();
@@ -150,7 +150,7 @@ fn only_full(manifest: &Manifest) -> Result<(), ManifestError> {
     }
 }
 
-/// Walks two sorted lists together; items with equal keys come as one pair.
+/// Iterates over two sorted lists together, pairing items with equal keys.
 fn pairs<'a>(
     old: &'a [Item],
     new: &'a [Item],

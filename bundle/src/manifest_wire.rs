@@ -1,6 +1,8 @@
-//! The serialised form of a manifest: a stream of length-delimited protobuf messages, one head,
-//! then the items, then the keys removed. Separate from the domain types, so that bytes become
-//! items only here, checked. Bundle ids, DEK ids and sources stand once, in tables of the head.
+//! Serialization of a manifest as a stream of length-delimited protobuf messages: a head, the
+//! items, and the removed keys.
+//!
+//! This is the only place where bytes are validated and turned into items. Bundle IDs, DEK IDs and
+//! source labels are stored once, in tables in the head.
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::Hash;
@@ -14,8 +16,7 @@ use crate::manifest::{
     ProofState, Totals, Xattr,
 };
 
-/// Longest single message: an item of 2^63 bytes would be longer, one of 4 TiB in blobs of 1 MiB
-/// is not.
+/// Maximum size of one message. It is enough for a 4 TiB item in 1 MiB blobs.
 const MAX_MESSAGE_BYTES: u64 = 512 << 20;
 
 #[derive(Clone, PartialEq, Message)]
@@ -52,7 +53,7 @@ struct HeadWire {
 struct ProofWire {
     #[prost(string, tag = "1")]
     source: String,
-    /// 1 proved, 2 unproved, 3 failed.
+    /// 1 is complete, 2 is incomplete, and 3 is failed.
     #[prost(uint32, tag = "2")]
     state: u32,
     #[prost(string, tag = "3")]
@@ -73,7 +74,7 @@ struct ItemWire {
     source: u32,
     #[prost(bytes = "vec", tag = "2")]
     path: Vec<u8>,
-    /// 1 file, 2 directory, 3 symlink.
+    /// 1 is a file, 2 a directory, 3 a symlink, 4 a Kubernetes object, and 5 a record.
     #[prost(uint32, tag = "3")]
     kind: u32,
     #[prost(uint32, tag = "4")]
@@ -108,17 +109,17 @@ struct XattrWire {
 
 #[derive(Clone, PartialEq, Message)]
 struct PieceWire {
-    /// Not zero: a hole of this many bytes, and nothing else is set.
+    /// If nonzero, the piece is a hole of this many bytes and no other field is set.
     #[prost(uint64, tag = "1")]
     hole: u64,
     #[prost(bytes = "vec", tag = "2")]
     id: Vec<u8>,
     #[prost(uint32, tag = "3")]
     plain_len: u32,
-    /// Place in the table of bundles, from 1; 0 when the blob is in the key bundle.
+    /// One-based index in the bundle table, or 0 if the blob is in the key bundle.
     #[prost(uint32, tag = "4")]
     bundle: u32,
-    /// Place in the table of DEKs, from 0.
+    /// Zero-based index in the DEK table.
     #[prost(uint32, tag = "5")]
     dek: u32,
     #[prost(uint64, tag = "6")]
@@ -127,7 +128,7 @@ struct PieceWire {
     sealed_len: u32,
 }
 
-/// A manifest ready to be written: its head, and the tables that its items refer to.
+/// Serializes a manifest. Holds its head and the tables that its items refer to.
 pub(crate) struct ManifestWriter<'a, I> {
     manifest: &'a Manifest,
     items: I,
@@ -138,7 +139,7 @@ pub(crate) struct ManifestWriter<'a, I> {
 }
 
 impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
-    /// Of a manifest with these items, whatever it has itself.
+    /// Creates a writer for a manifest with `items` in place of its own.
     pub(crate) fn new(manifest: &'a Manifest, items: I) -> Self {
         let (mut bundles, mut deks, mut sources) =
             (Table::default(), Table::default(), Table::default());
@@ -173,7 +174,8 @@ impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
         Self { manifest, items, head, bundles, deks, sources }
     }
 
-    /// Hands every message's bytes, length included, to `sink`, in order. The same each time.
+    /// Passes each message to `sink` in order, including its length prefix. The output is
+    /// deterministic.
     pub(crate) fn write<E>(&self, mut sink: impl FnMut(&[u8]) -> Result<(), E>) -> Result<(), E> {
         let mut scratch = Vec::new();
         let mut put = |message: &dyn EncodeDelimited| {
@@ -238,7 +240,7 @@ impl<'a, I: Iterator<Item = &'a Item> + Clone> ManifestWriter<'a, I> {
     }
 }
 
-/// What all messages can do, without their type.
+/// Object-safe encoding of a length-delimited message.
 trait EncodeDelimited {
     fn append(&self, out: &mut Vec<u8>);
 }
@@ -249,7 +251,7 @@ impl<M: Message> EncodeDelimited for M {
     }
 }
 
-/// Distinct values in the order they were first seen.
+/// Distinct values in insertion order.
 struct Table<T> {
     list: Vec<T>,
     places: HashMap<T, u32>,
@@ -274,10 +276,10 @@ impl<T: Copy + Eq + Hash> Table<T> {
     }
 }
 
-/// Puts a manifest together from its stream, piece by piece.
+/// Parses a manifest incrementally from its stream.
 #[derive(Default)]
 pub(crate) struct ManifestReader {
-    /// Bytes that are no whole message yet.
+    /// Bytes that do not form a complete message yet.
     pending: Vec<u8>,
     head: Option<Head>,
     items: Vec<Item>,
@@ -294,7 +296,7 @@ struct Head {
 }
 
 impl ManifestReader {
-    /// Takes in the next bytes.
+    /// Consumes the next bytes of the stream.
     pub(crate) fn feed(&mut self, bytes: &[u8]) -> Result<(), ManifestError> {
         self.pending.extend_from_slice(bytes);
         let pending = std::mem::take(&mut self.pending);
@@ -307,7 +309,7 @@ impl ManifestReader {
         Ok(())
     }
 
-    /// The manifest, if the stream ended where it should; checked.
+    /// Checks that the stream is complete, and returns the validated manifest.
     pub(crate) fn finish(self) -> Result<Manifest, ManifestError> {
         let head = self.head.ok_or_else(|| bad("its header is missing"))?;
         if !self.pending.is_empty()
@@ -399,7 +401,7 @@ impl Head {
         };
         let content = wire.content.into_iter().map(|piece| self.piece(piece));
         let mut content = content.collect::<Result<Vec<_>, _>>()?;
-        // Most have one piece, and there is room for four.
+        // Most items have one piece, but the vector has capacity for four.
         content.shrink_to_fit();
         Ok(Item {
             key: ItemKey { source: self.source(wire.source)?, path: wire.path },
@@ -465,11 +467,11 @@ fn proof_from_wire(wire: ProofWire) -> Result<Proof, ManifestError> {
 /// A message and the bytes that follow it.
 type Split<'a> = (&'a [u8], &'a [u8]);
 
-/// The first whole message and what follows it, if there is one.
+/// Splits off the first complete message, if there is one.
 fn split_message(bytes: &[u8]) -> Result<Option<Split<'_>>, ManifestError> {
     let mut rest = bytes;
     let Ok(len) = prost::encoding::decode_varint(&mut rest) else {
-        // A varint is at most ten bytes: fewer may still become one.
+        // A varint has at most ten bytes, so a shorter input may be incomplete.
         return if bytes.len() < 10 { Ok(None) } else { Err(bad("cannot parse a length")) };
     };
     if len > MAX_MESSAGE_BYTES {

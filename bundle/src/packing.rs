@@ -1,25 +1,28 @@
-//! Secrets of Kubernetes are base64 in JSON, a third longer than what they hold. Packed, each such
-//! string stands as the bytes that it means, and comes back to the letter. Any other text stays as it is.
+//! Lossless packing of base64 strings in JSON. Kubernetes Secrets store their values as base64,
+//! which is a third larger than the data. Packing stores each such string as its decoded bytes, and
+//! leaves other text unchanged.
 //!
-//! `packed = pieces`, a piece being `text_len:u32 text binary_len:u32 binary`: the text, and behind it
-//! the base64 of the binary (RFC 4648, section 4).
+//! `packed = pieces`, where a piece is `text_len:u32 text binary_len:u32 binary`. A piece unpacks
+//! to the text followed by the base64 encoding of the binary (RFC 4648, section 4).
 //!
-//! This is no compression: which strings are packed depends on their length and alphabet alone, so the
-//! length tells how long the values are, and nothing of what they say.
+//! This is not compression. Whether a string is packed depends only on its length and alphabet, so
+//! the packed length reveals the lengths of the values but not their contents.
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use zeroize::Zeroizing;
 
-/// Shorter strings stay. One of this length saves what two pieces add, so that packed is never longer.
+/// Minimum length of a packed string. At this length the savings cover the overhead of two pieces,
+/// so packing never grows the data.
 const CHARACTERS_MIN: usize = 64;
 
-/// Appends the packed form, if there is anything to pack; else nothing.
+/// Appends the packed form and returns true, or appends nothing if there is nothing to pack.
 pub(crate) fn pack(plaintext: &[u8], out: &mut Vec<u8>) -> bool {
-    // Where the text of the next piece begins, and what is between the last two quotes.
+    // `text` is the start of the next piece's text, and `string` is the position after the last
+    // quote.
     let (mut text, mut string) = (0, 0);
     for quote in memchr::memchr_iter(b'"', plaintext) {
-        // In annotations there are Secrets as text, whose quotes stand behind backslashes.
+        // Annotations can embed Secrets as text, with backslash-escaped quotes.
         let escapes = plaintext[string..quote].iter().rev().take_while(|byte| **byte == b'\\');
         let end = quote - escapes.count();
         if let Some(binary) = decode(&plaintext[string..end]) {
@@ -36,7 +39,7 @@ pub(crate) fn pack(plaintext: &[u8], out: &mut Vec<u8>) -> bool {
     text > 0
 }
 
-/// What a string means, where it is the one way to write that.
+/// Decodes a string if it is long enough and is canonical base64.
 fn decode(characters: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
     if characters.len() < CHARACTERS_MIN || !characters.len().is_multiple_of(4) {
         return None;
@@ -53,7 +56,8 @@ fn append(bytes: &[u8], out: &mut Vec<u8>) {
     out.extend_from_slice(bytes);
 }
 
-/// The plaintext of a packed form, if it is a valid one of at most `limit` bytes.
+/// Returns the plaintext, or `None` if the packed form is invalid or the plaintext exceeds `limit`
+/// bytes.
 pub(crate) fn unpack(packed: &[u8], limit: usize) -> Option<Zeroizing<Vec<u8>>> {
     let mut len = 0_usize;
     let mut rest = packed;
@@ -127,13 +131,13 @@ mod tests {
             (value.clone(), true),
             (value[4..].to_owned(), false),
             (format!("{value}Q"), false),
-            // Bits behind the end that no encoder writes, and padding that is not at the end or missing.
+            // Non-canonical trailing bits, and misplaced or missing padding.
             (format!("{value}QR=="), false),
             (format!("{value}QQ=="), true),
             (format!("QQ=={value}"), false),
             (format!("{value}QQ"), false),
             (format!(r#"{{\"data\":{{\"k\":\"{value}\"}}}}"#), true),
-            // Another alphabet, and a text with a line break.
+            // A different alphabet, and a line break.
             (format!("{value}QQ-_"), false),
             (format!("{value}QQ\n"), false),
         ] {

@@ -1,8 +1,8 @@
-//! One sealed record of a body: its layout, sealing and opening, and the framing of associated
-//! data. Knows keys only as bytes handed in; which key and which data is for the callers.
+//! AES-256-GCM records in a bundle body: their layout, encryption and decryption, and the framing
+//! of associated data. The caller chooses the key and the associated data.
 //!
-//! `record = sealed_len:u32 nonce[12] ciphertext tag[16]`, where `sealed_len` counts ciphertext
-//! and tag.
+//! `record = sealed_len:u32 nonce[12] ciphertext tag[16]`, where `sealed_len` is the length of the
+//! ciphertext and tag.
 
 use aes_gcm::aead::AeadInOut;
 use aes_gcm::{Aes256Gcm, KeyInit, Nonce, Tag};
@@ -13,19 +13,20 @@ use crate::SealError;
 use crate::encoding::{self, Decoder, Encoder, Encoding, MAX_EXPANSION};
 use crate::secret::Secret32;
 
-/// Longest plaintext of one blob.
+/// Maximum plaintext size of one blob.
 pub const MAX_BLOB_BYTES: usize = 16 << 20;
 
-/// Bytes of a record before its ciphertext.
+/// Number of bytes in a record before its ciphertext.
 pub(crate) const PREFIX_BYTES: usize = 4 + NONCE_BYTES;
 pub(crate) const NONCE_BYTES: usize = 12;
 pub(crate) const TAG_BYTES: usize = 16;
-/// The shortest ciphertext and tag: an encoding byte alone.
+/// Minimum length of the ciphertext and tag, when the plaintext is only the encoding byte.
 pub(crate) const MIN_SEALED_BYTES: u32 = 1 + TAG_BYTES as u32;
-/// The longest ciphertext and tag.
+/// Maximum length of the ciphertext and tag.
 pub(crate) const MAX_SEALED_BYTES: u32 = (MAX_BLOB_BYTES + MAX_EXPANSION + TAG_BYTES) as u32;
 
-/// Associated data: each field behind its length as u32, so that no two lists look alike.
+/// Builds associated data. Each field has a `u32` length prefix, so different lists never have the
+/// same encoding.
 pub(crate) fn associated_data(fields: &[&[u8]]) -> Vec<u8> {
     let mut out = Vec::with_capacity(fields.iter().map(|field| 4 + field.len()).sum());
     for field in fields {
@@ -36,7 +37,7 @@ pub(crate) fn associated_data(fields: &[&[u8]]) -> Vec<u8> {
     out
 }
 
-/// Seals one plaintext under a key; the nonce is drawn here and nowhere else.
+/// Encrypts one plaintext into a record. Generates the nonce itself, so callers cannot supply one.
 pub(crate) fn seal(
     encoder: &mut Encoder,
     key: &Secret32,
@@ -50,14 +51,14 @@ pub(crate) fn seal(
     }
     let mut nonce = [0; NONCE_BYTES];
     random.fill(&mut nonce);
-    // All of it from the beginning: a tag that does not fit costs a copy of the record, and a buffer
-    // twice as large.
+    // Allocate the full size up front. Growing the buffer for the tag would copy the record and
+    // double the allocation.
     let room = encoder.room(plaintext.len(), encoding);
     let mut record = Vec::with_capacity(PREFIX_BYTES + room + TAG_BYTES);
     record.extend_from_slice(&[0; 4]);
     record.extend_from_slice(&nonce);
     encoder.append(plaintext, encoding, &mut record);
-    // Encrypted where it stands: the compressed plaintext is in no other buffer.
+    // Encrypt in place, so that no other buffer holds the compressed plaintext.
     let tag = cipher(key)
         .encrypt_inout_detached(&Nonce::from(nonce), aad, (&mut record[PREFIX_BYTES..]).into())
         .map_err(|_| SealError::Cipher)?;
@@ -67,17 +68,17 @@ pub(crate) fn seal(
     Ok(record)
 }
 
-/// Why a record was not opened.
+/// The reason why a record could not be decrypted.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) enum Unopened {
-    /// It is not authentic, or longer than it should be.
+    /// It is not authentic, or is longer than expected.
     Damaged,
-    /// It is authentic, and of a newer program.
+    /// It is authentic, but uses an encoding from a newer version.
     Newer,
 }
 
 impl Unopened {
-    /// Of this record of a manifest or key bundle.
+    /// Converts this to the error for a record of a manifest or key bundle.
     pub(crate) const fn of(self, kind: proto_types::BundleKind, index: u32) -> crate::OpenError {
         match self {
             Self::Damaged => crate::OpenError::Sealed { kind, index },
@@ -86,7 +87,7 @@ impl Unopened {
     }
 }
 
-/// Opens one whole record, if it is authentic and its plaintext at most `limit` bytes long.
+/// Decrypts one record. Fails unless it is authentic and its plaintext has at most `limit` bytes.
 pub(crate) fn open(
     decoder: &mut Decoder,
     key: &Secret32,
@@ -133,7 +134,7 @@ mod tests {
     fn records_are_written_into_room_that_was_there() {
         let key = Secret32::from_slice(&[1; 32]).unwrap();
         let mut encoder = Encoder::new(BundleFormat::V2);
-        // Of bytes that get no smaller, the most that there can be.
+        // Incompressible data needs the most space.
         let mut random = vec![0; 3000];
         SystemRandom.fill(&mut random);
         for (encoding, encoded) in [(Encoding::Secret, 4096), (Encoding::Compress, 3000)] {
@@ -141,7 +142,7 @@ mod tests {
             assert_eq!(sealed.len(), PREFIX_BYTES + 1 + encoded + TAG_BYTES);
             assert_eq!(sealed.capacity(), sealed.len(), "{encoding:?}");
         }
-        // A packed one needs less of it, and never more.
+        // A packed secret needs less space, and never more.
         let secret = format!(r#"{{"data":{{"key":"{}"}}}}"#, "QUJD".repeat(1300));
         let mut encoder = Encoder::new(BundleFormat::V3);
         let encoding = Encoding::Secret;

@@ -1,6 +1,6 @@
-//! What everybody may know of the fleet's recovery key: its public halves and, since version 2 of
-//! `recovery.pub`, which shares of it were made, with a digest of each, so that a holder's share
-//! can be checked alone. Opens nothing.
+//! The `recovery.pub` file, which holds the public keys of the fleet's recovery key. Since version
+//! 2, it also holds a digest of each share, so that a single share can be verified. It cannot
+//! decrypt anything.
 
 use proto_types::KeyFingerprint;
 
@@ -21,57 +21,53 @@ const RECOVERY_PUBLIC_FILE: KeyFileKind = KeyFileKind {
     parts: &["hpke", "signing"],
 };
 
-/// Its parts are these, one `share` line per share, and the checksum.
+/// Version 2 has these parts, followed by one `share` line per share and the checksum.
 const RECOVERY_PUBLIC_SHARES_FILE: KeyFileKind = KeyFileKind {
     kind: RECOVERY_PUBLIC_SHARES_KIND,
     parts: &["hpke", "signing", "set", "threshold", "total"],
     ..RECOVERY_PUBLIC_FILE
 };
 
-/// The public halves of the fleet's recovery key.
+/// The public keys of the fleet's recovery key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoveryPublic {
-    /// X25519 public key that key bundles' content keys are sealed to.
+    /// X25519 public key to which the content keys of key bundles are encrypted.
     pub hpke: [u8; 32],
-    /// Ed25519 public key that signs the recovery key's successor.
+    /// Ed25519 public key that verifies the signature on the recovery key's successor.
     pub signing: [u8; 32],
 }
 
 impl RecoveryPublic {
-    /// Reads the text form, `recovery.pub`, of any version.
-    ///
-    /// # Errors
-    /// When the text is empty, cut short, damaged or another key.
+    /// Parses `recovery.pub` of any version. Fails if it is empty, truncated, damaged or another
+    /// kind of key.
     pub fn from_text(text: &str) -> Result<Self, KeyFileError> {
         RecoveryPublicFile::from_text(text).map(|file| file.public)
     }
-    /// The text form without shares, version 1, its fingerprint among the comments.
+    /// Returns the version 1 text, which has no shares. The fingerprint is in a comment.
     #[must_use]
     pub fn to_text(&self) -> String {
         let body = RECOVERY_PUBLIC_FILE.print(&[&self.hpke, &self.signing]);
         format!("# fingerprint {}\n{}", self.fingerprint(), body.as_str())
     }
-    /// What people compare, and what headers and wraps name.
+    /// Returns the fingerprint that users compare, and that headers and wrapped keys refer to.
     #[must_use]
     pub fn fingerprint(&self) -> KeyFingerprint {
         KeyFingerprint::of_recovery_key(&self.hpke, &self.signing)
     }
 }
 
-/// A whole `recovery.pub`.
+/// The contents of `recovery.pub`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoveryPublicFile {
-    /// The public halves.
+    /// The public keys.
     pub public: RecoveryPublic,
-    /// The shares that were made; none are known of a key made before there were shares.
+    /// Digests of the shares, or `None` for a key that predates shares.
     pub shares: Option<ShareDigests>,
 }
 
 impl RecoveryPublicFile {
-    /// Reads the text form of any version.
-    ///
-    /// # Errors
-    /// When the text is empty, cut short, damaged or another key.
+    /// Parses `recovery.pub` of any version. Fails if it is empty, truncated, damaged or another
+    /// kind of key.
     pub fn from_text(text: &str) -> Result<Self, KeyFileError> {
         if !RECOVERY_PUBLIC_SHARES_FILE.is_kind_of(text) {
             let values = RECOVERY_PUBLIC_FILE.parse(text)?;
@@ -96,7 +92,7 @@ impl RecoveryPublicFile {
         Ok(Self { public, shares: Some(ShareDigests::from_parts(set, digests)) })
     }
 
-    /// The text form: version 1 without shares, else version 2.
+    /// Returns the text form: version 2 if there are shares, and version 1 otherwise.
     #[must_use]
     pub fn to_text(&self) -> String {
         let Some(shares) = &self.shares else { return self.public.to_text() };

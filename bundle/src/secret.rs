@@ -1,23 +1,24 @@
-//! 32 secret bytes on the heap, wiped on drop, and the one way keys are derived from them.
-//! Deliberately neither `Clone` nor `Debug`; comparisons go through commitments, not through here.
+//! A 32-byte secret that is zeroized on drop, and HKDF key derivation from it. The type
+//! deliberately implements neither `Clone` nor `Debug`, and has no comparison: callers compare
+//! commitments instead.
 
 use hkdf::Hkdf;
 use proto_types::env::Random;
 use sha2::Sha256;
 use zeroize::Zeroizing;
 
-/// 32 secret bytes. Boxed, so that moving the owner leaves no copy behind on the stack.
+/// 32 secret bytes. They are boxed so that moving the value leaves no copy on the stack.
 pub(crate) struct Secret32(Box<Zeroizing<[u8; 32]>>);
 
 impl Secret32 {
-    /// Draws fresh bytes straight into their place.
+    /// Generates random bytes directly in the heap allocation.
     pub(crate) fn random(random: &dyn Random) -> Self {
         let mut secret = Self(Box::default());
         random.fill(&mut secret.0[..]);
         secret
     }
 
-    /// Takes over a copy of exactly 32 bytes.
+    /// Copies a slice. Returns `None` unless it has exactly 32 bytes.
     pub(crate) fn from_slice(bytes: &[u8]) -> Option<Self> {
         let mut secret = Self(Box::default());
         if bytes.len() != secret.0.len() {
@@ -27,17 +28,17 @@ impl Secret32 {
         Some(secret)
     }
 
-    /// The bytes.
+    /// Returns the secret bytes.
     pub(crate) fn expose(&self) -> &[u8; 32] {
         &self.0
     }
 
-    /// The extracted form of this secret, ready to expand many keys.
+    /// Runs HKDF-Extract, so that many keys can be expanded from the result.
     pub(crate) fn hkdf(&self) -> Hkdf<Sha256> {
         Hkdf::new(None, self.expose())
     }
 
-    /// One key: HKDF-SHA-256 without salt, `info` its purpose and context.
+    /// Derives a key with unsalted HKDF-SHA-256. `info` holds its purpose and context.
     pub(crate) fn derive(&self, info: &[&[u8]]) -> Self {
         expand(&self.hkdf(), info)
     }

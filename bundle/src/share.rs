@@ -1,7 +1,8 @@
-//! One Shamir share of the recovery key, and its text: what it belongs to, its value, and a
-//! checksum (Bech32m) that finds any four wrong characters. Text may come from a file or from
-//! paper: spaces, hyphens, line ends and case mean nothing. The layout is in `docs/formats.md`;
-//! how shares are made and put together is in `share_set`.
+//! A Shamir share of the recovery key and its text format. The text holds the share's set, its
+//! value, and a Bech32m checksum that detects up to four wrong characters.
+//!
+//! Shares may be typed from paper, so spaces, hyphens, line breaks and case are ignored. See
+//! `docs/formats.md` for the layout, and `share_set` for splitting and combining.
 
 use std::fmt;
 
@@ -15,9 +16,9 @@ use zeroize::Zeroizing;
 use crate::key_file::MAX_KEY_FILE_BYTES;
 use crate::secret::Secret32;
 
-/// Most shares of a set: nobody has more holders, and `recovery.pub` stays a small file.
+/// Maximum number of shares in a set. This is enough in practice, and keeps `recovery.pub` small.
 pub const MAX_SHARES: u8 = 64;
-/// Fewest shares that rebuild a key: with one, each holder would have the whole key.
+/// Minimum threshold. With a threshold of one, every holder would have the whole key.
 pub const MIN_THRESHOLD: u8 = 2;
 
 const PREFIX: &str = "srshare";
@@ -27,13 +28,13 @@ const VERSION: u8 = 1;
 const SET_BYTES: usize = 5;
 const KEY_BYTES: usize = 4;
 const SHARE_BYTES: usize = 1 + SET_BYTES + KEY_BYTES + 3 + 32;
-/// 45 bytes are 72 characters without a bit left over; then six of checksum.
+/// 45 bytes encode to exactly 72 characters, followed by six checksum characters.
 const CHARACTERS: usize = SHARE_BYTES * 8 / 5 + 6;
-/// Characters between two spaces: 13 groups.
+/// Number of characters per group. A share has 13 groups.
 const GROUP: usize = 6;
 const DIGEST_DOMAIN: &[u8] = b"strongroom recovery share v1\0";
 
-/// Which shares belong together: those of one splitting of one key.
+/// Identifies the shares from one split of one key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ShareSet {
     id: [u8; SET_BYTES],
@@ -62,27 +63,27 @@ impl ShareSet {
         possible.then_some(Self { id, key, threshold, total })
     }
 
-    /// Random name of the set, as hexadecimal digits.
+    /// Returns the set's random ID in hexadecimal.
     #[must_use]
     pub fn id(&self) -> String {
         hex::encode(self.id)
     }
-    /// How many shares of the set rebuild the key.
+    /// Returns the number of shares needed to reconstruct the key.
     #[must_use]
     pub const fn threshold(&self) -> u8 {
         self.threshold
     }
-    /// How many shares the set has.
+    /// Returns the number of shares in the set.
     #[must_use]
     pub const fn total(&self) -> u8 {
         self.total
     }
-    /// Whether these are shares of the recovery key with this fingerprint, as far as they say.
+    /// Returns whether the set claims to belong to the recovery key with this fingerprint.
     #[must_use]
     pub fn is_of(&self, key: KeyFingerprint) -> bool {
         self.key == first_bytes(key)
     }
-    /// What tells sets apart, drawn when the set was made.
+    /// Returns the set's random ID.
     #[must_use]
     pub const fn id_bytes(&self) -> &[u8; SET_BYTES] {
         &self.id
@@ -90,7 +91,7 @@ impl ShareSet {
 }
 
 impl fmt::Display for ShareSet {
-    /// The set's id and the beginning of its key's fingerprint.
+    /// Formats the set's ID and the start of its key's fingerprint.
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{} of recovery key {}", self.id(), hex::encode(self.key))
     }
@@ -102,70 +103,70 @@ fn first_bytes(key: KeyFingerprint) -> [u8; KEY_BYTES] {
     first
 }
 
-/// Why a text is no share.
+/// An error parsing a share.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ShareError {
-    /// Nothing is there.
+    /// The input is empty.
     #[error("the share is missing: the input is empty")]
     Missing,
-    /// Some other text.
+    /// The input does not start with the share prefix.
     #[error(
         "not a recovery key share: a share begins with {START}; if your paper copy does, check \
          the first characters for a typo"
     )]
     NotAShare,
-    /// A character that no share has.
+    /// The input has a character outside the alphabet.
     #[error(
         "the share is damaged: group {group} after {START} contains an invalid character (shares \
          never contain b, i, o, 1 or punctuation)"
     )]
     Character {
-        /// Which group of characters, from 1.
+        /// One-based index of the character group.
         group: usize,
     },
     /// Characters are missing.
     #[error("the share is truncated: found {found} of {CHARACTERS} characters after {START}")]
     TooShort {
-        /// Characters that are there.
+        /// Number of characters found.
         found: usize,
     },
-    /// There are too many.
+    /// There are too many characters.
     #[error(
         "the share is too long: found more than {CHARACTERS} characters after {START}; enter one \
          share at a time"
     )]
     TooLong,
-    /// The checksum does not fit, and would with one other character.
+    /// The checksum is invalid, but changing one character would make it valid.
     #[error(
         "the share is damaged: its checksum does not match; if only one character is wrong, it is \
          in group {group} after {START}"
     )]
     OneCharacter {
-        /// Which group of characters, from 1.
+        /// One-based index of the character group.
         group: usize,
     },
-    /// The checksum does not fit.
+    /// The checksum is invalid.
     #[error(
         "the share is damaged: its checksum does not match, and more than one character is wrong \
          or two are swapped; compare it with your paper copy, group by group"
     )]
     Checksum,
-    /// Written by a newer program.
+    /// The format version is not supported.
     #[error(
         "the share has format version {0}, but this build supports version {VERSION}: use a newer \
          strongroom"
     )]
     Version(u8),
-    /// The checksum fits, and yet it says what no share says.
+    /// The checksum is valid, but a field is out of range.
     #[error("the share is not valid: its {what} is out of range, so strongroom did not create it")]
     Contents {
-        /// What it says.
+        /// Name of the field.
         what: &'static str,
     },
 }
 
 impl ShareError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -182,8 +183,7 @@ impl ShareError {
     }
 }
 
-/// One share of the recovery key. Alone, and with fewer than the threshold, it tells nothing of
-/// the key.
+/// One share of the recovery key. Fewer shares than the threshold reveal nothing about the key.
 pub struct RecoveryShare {
     set: ShareSet,
     index: u8,
@@ -196,12 +196,12 @@ impl RecoveryShare {
         Some(Self { set, index, value: Secret32::from_slice(value)? }).filter(|_| possible)
     }
 
-    /// What it belongs to.
+    /// Returns the set that the share belongs to.
     #[must_use]
     pub const fn set(&self) -> &ShareSet {
         &self.set
     }
-    /// Its number in the set, from 1.
+    /// Returns the share's one-based index in its set.
     #[must_use]
     pub const fn index(&self) -> u8 {
         self.index
@@ -209,24 +209,22 @@ impl RecoveryShare {
     pub(crate) const fn value(&self) -> &Secret32 {
         &self.value
     }
-    /// Whether both are the same share. Takes constant time.
+    /// Returns whether two shares are identical. Compares their values in constant time.
     pub(crate) fn is_same(&self, other: &Self) -> bool {
         self.set == other.set
             && self.index == other.index
             && bool::from(self.value.expose()[..].ct_eq(&other.value.expose()[..]))
     }
 
-    /// What is recorded of the share, so that it can be checked alone. It tells nothing of it:
-    /// the value is 32 random bytes.
+    /// Returns the digest that is recorded so that this share can be verified alone. It does not
+    /// reveal the share, whose value is 32 random bytes.
     #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         Sha256::new().chain_update(DIGEST_DOMAIN).chain_update(&self.bytes()[..]).finalize().into()
     }
 
-    /// Reads the text form, or a file with it; lines that begin with `#` mean nothing.
-    ///
-    /// # Errors
-    /// Says what is wrong with it and repeats nothing of it.
+    /// Parses a share from its text form or from a share file. Lines that start with `#` are
+    /// ignored. Errors never quote the input.
     pub fn from_text(text: &str) -> Result<Self, ShareError> {
         let written = characters(text);
         if written.is_empty() {
@@ -254,11 +252,11 @@ impl RecoveryShare {
         Self::from_bytes(&bytes)
     }
 
-    /// The text form: one line of groups to be written down or printed.
+    /// Returns the text form: one line of character groups to write down or print.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         let hrp = Hrp::parse(PREFIX).expect("the prefix is lower-case letters");
-        // Reserved at once, here and below, so that no reallocation leaves a copy behind.
+        // Reserve the full size here and below, so that no reallocation leaves a copy behind.
         let mut joined = Zeroizing::new(String::with_capacity(START.len() + CHARACTERS));
         let bytes = self.bytes();
         let symbols = bytes.iter().copied().bytes_to_fes();
@@ -275,7 +273,7 @@ impl RecoveryShare {
         text
     }
 
-    /// The text of a file or sheet of paper for its holder.
+    /// Returns the text of the file or printout for the share's holder.
     #[must_use]
     pub fn to_file_text(&self) -> Zeroizing<String> {
         let Self { set, index, .. } = self;
@@ -323,8 +321,9 @@ impl RecoveryShare {
     }
 }
 
-/// Where the one wrong character is, if another one in its place makes the checksum fit: there is
-/// at most one such place. It is told, never corrected: whoever has the paper can see it.
+/// Locates a single wrong character by finding the substitution that makes the checksum valid.
+/// There is at most one. The error reports its position but never corrects it, because the user can
+/// check the paper copy.
 fn misread(written: &str) -> ShareError {
     let mut tried = Zeroizing::new(written.as_bytes().to_vec());
     for at in START.len()..written.len() {
@@ -341,12 +340,12 @@ fn misread(written: &str) -> ShareError {
     ShareError::Checksum
 }
 
-/// What stands in a text: without comments, white space and hyphens, in lower case.
+/// Returns the text in lowercase, without comments, whitespace and hyphens.
 fn characters(text: &str) -> Zeroizing<String> {
     let mut written = Zeroizing::new(String::with_capacity(MAX_KEY_FILE_BYTES));
     let lines = text.lines().map(str::trim).filter(|line| !line.starts_with('#'));
     let all = lines.flat_map(str::chars).filter(|c| !c.is_whitespace() && *c != '-');
-    // A text that is longer is no share, and is not looked at further.
+    // Longer input cannot be a share, so the rest is ignored.
     for character in all.take(MAX_KEY_FILE_BYTES / 4) {
         written.push(character.to_ascii_lowercase());
     }

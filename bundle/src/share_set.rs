@@ -1,6 +1,6 @@
-//! Splits the recovery key into Shamir shares over GF(256), puts shares together, and checks one
-//! share alone against what was recorded. The arithmetic is `vsss-rs`'s; here is what it does not
-//! know: which shares belong together, and whether what they give is the key.
+//! Shamir secret sharing of the recovery key over GF(256): splitting, combining, and verifying a
+//! single share against its recorded digest. `vsss-rs` does the arithmetic. This module checks that
+//! shares belong together and that they reconstruct the right key.
 
 use proto_types::env::Random;
 use proto_types::{Code, KeyFingerprint};
@@ -12,70 +12,70 @@ use crate::secret::Secret32;
 use crate::share::{MAX_SHARES, MIN_THRESHOLD, RecoveryShare, ShareSet};
 use crate::wraps::HandedIn;
 
-/// Why a key cannot be split so.
+/// The threshold or the number of shares is invalid.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 #[error(
     "cannot split the key into {threshold} of {total} shares: the threshold must be between \
      {MIN_THRESHOLD} and the number of shares, which is at most {MAX_SHARES}"
 )]
 pub struct SplitError {
-    /// How many should rebuild the key.
+    /// The requested threshold.
     pub threshold: u8,
-    /// How many there should be.
+    /// The requested number of shares.
     pub total: u8,
 }
 
-/// Why shares do not give a key.
+/// An error combining shares.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CombineError {
-    /// None was given.
+    /// No share was provided.
     #[error("no share was provided")]
     None,
-    /// Of different splittings.
+    /// The shares belong to different sets.
     #[error(
         "share {index} belongs to set {set}, but share {first_index} belongs to set {first}: only \
          shares that were created together can be combined"
     )]
     Mixed {
-        /// Place of the one that differs, from 0.
+        /// Zero-based input position of the share that differs.
         at: usize,
-        /// Its number.
+        /// Index of that share.
         index: u8,
-        /// Its set.
+        /// Set of that share.
         set: ShareSet,
-        /// Number of the first share.
+        /// Index of the first share.
         first_index: u8,
         /// Set of the first share.
         first: ShareSet,
     },
-    /// The same share twice.
+    /// The same share was provided twice.
     #[error("share {index} was provided twice (set {set}): each share counts only once")]
     Twice {
-        /// Place of the second, from 0.
+        /// Zero-based input position of the second occurrence.
         at: usize,
-        /// Place of the first, from 0.
+        /// Zero-based input position of the first occurrence.
         before: usize,
-        /// Its number.
+        /// Index of the share.
         index: u8,
-        /// The set.
+        /// The share's set.
         set: ShareSet,
     },
-    /// Two with one number.
+    /// Two different shares have the same index.
     #[error(
         "two different shares both have the number {index} (set {set}): at least one of them has \
          been altered"
     )]
     Contradiction {
-        /// Place of the second, from 0.
+        /// Zero-based input position of the second share.
         at: usize,
-        /// Place of the first, from 0.
+        /// Zero-based input position of the first share.
         before: usize,
-        /// The number.
+        /// The index that both claim.
         index: u8,
-        /// The set.
+        /// The shares' set.
         set: ShareSet,
     },
-    /// Fewer than the threshold.
+    /// There are fewer shares than the threshold.
     #[error(
         "only {found} of the {} required shares {}: provide any {} of the {} shares that were \
          created together (set {set})",
@@ -85,39 +85,39 @@ pub enum CombineError {
         set.total()
     )]
     TooFew {
-        /// The set.
+        /// The shares' set.
         set: ShareSet,
-        /// How many there are.
+        /// Number of shares provided.
         found: usize,
     },
-    /// All is well formed, but what comes out is another key.
+    /// The shares are well formed, but reconstruct a different key.
     #[error(
         "the shares (set {set}) reconstruct the wrong key, {found}: at least one of them has been \
          altered, although its checksum is valid"
     )]
     OtherKey {
-        /// The set.
+        /// The shares' set.
         set: ShareSet,
-        /// Fingerprint of what came out.
+        /// Fingerprint of the reconstructed key.
         found: KeyFingerprint,
     },
-    /// All is well formed, but only without one of them the key comes out.
+    /// The shares are well formed, but reconstruct the key only if one of them is left out.
     #[error(
         "share {index} (set {set}) has been altered, although its checksum is valid: the other \
          shares reconstruct the key without it"
     )]
     OddOne {
-        /// Its place, from 0.
+        /// Zero-based input position of that share.
         at: usize,
-        /// Its number.
+        /// Index of that share.
         index: u8,
-        /// The set.
+        /// The shares' set.
         set: ShareSet,
     },
 }
 
 impl CombineError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -130,10 +130,8 @@ impl CombineError {
 }
 
 impl RecoverySecret {
-    /// Splits the key: any `threshold` of the `total` shares rebuild it, fewer tell nothing of it.
-    ///
-    /// # Errors
-    /// When the numbers are not possible.
+    /// Splits the key into `total` shares. Any `threshold` of them reconstruct it, and fewer reveal
+    /// nothing. Fails if either number is out of range.
     pub fn split(
         &self,
         threshold: u8,
@@ -146,7 +144,7 @@ impl RecoverySecret {
         let set = ShareSet::new(id, self.public().fingerprint(), threshold, total)
             .ok_or_else(impossible)?;
         let (at_least, count) = (usize::from(threshold), usize::from(total));
-        // What the library leaves in freed memory is the polynomial of the last byte alone.
+        // The library leaves only the polynomial of the last byte in freed memory.
         let raw = Gf256::split_bytes(at_least, count, self.seed().expose(), HandedIn(random));
         let raw = Zeroizing::new(raw.map_err(|_| impossible())?);
         let share = |raw: &Vec<u8>| {
@@ -156,12 +154,10 @@ impl RecoverySecret {
         raw.iter().map(share).collect::<Option<Vec<_>>>().ok_or_else(impossible)
     }
 
-    /// Puts shares together, in whatever order. What comes out is compared with the fingerprint
-    /// that the shares themselves name; whether that is the key a backup is sealed to is for the
-    /// backup to say.
+    /// Reconstructs the key from shares in any order, and checks it against the fingerprint in the
+    /// shares. This does not check that a backup is encrypted to that key.
     ///
-    /// # Errors
-    /// When they are of different sets, too few, doubled, or not what was made.
+    /// Fails if the shares are from different sets, too few, duplicated or altered.
     pub fn from_shares(shares: &[&RecoveryShare]) -> Result<Self, CombineError> {
         let set = check_together(shares)?;
         let secret = interpolate(shares).ok_or(CombineError::None)?;
@@ -176,14 +172,14 @@ impl RecoverySecret {
     }
 }
 
-/// What the shares give, whatever it is; the library refuses only what is no set of shares.
+/// Interpolates the shares without checking the result. The library rejects only malformed input.
 fn interpolate(shares: &[&RecoveryShare]) -> Option<RecoverySecret> {
     let raw = Zeroizing::new(shares.iter().map(|share| raw_share(share)).collect::<Vec<_>>());
     let seed = Gf256::combine_bytes(&*raw).map(Zeroizing::new).ok()?;
     Secret32::from_slice(&seed).map(RecoverySecret::from_seed)
 }
 
-/// The share without which the others, if they are enough, rebuild the key.
+/// Returns the position of a share without which the others reconstruct the key, if enough remain.
 fn odd_one(shares: &[&RecoveryShare], set: &ShareSet) -> Option<usize> {
     if shares.len() <= usize::from(set.threshold()) {
         return None;
@@ -194,7 +190,7 @@ fn odd_one(shares: &[&RecoveryShare], set: &ShareSet) -> Option<usize> {
     })
 }
 
-/// Index and value, as the library takes them.
+/// Returns the index and value in the library's format.
 fn raw_share(share: &RecoveryShare) -> Vec<u8> {
     let mut raw = Vec::with_capacity(33);
     raw.push(share.index());
@@ -202,7 +198,7 @@ fn raw_share(share: &RecoveryShare) -> Vec<u8> {
     raw
 }
 
-/// The one set that all are of, if they are enough of it.
+/// Checks that the shares belong to one set and reach its threshold, and returns the set.
 fn check_together(shares: &[&RecoveryShare]) -> Result<ShareSet, CombineError> {
     let first = shares.first().ok_or(CombineError::None)?;
     let set = *first.set();
@@ -215,10 +211,8 @@ fn check_together(shares: &[&RecoveryShare]) -> Result<ShareSet, CombineError> {
     Ok(set)
 }
 
-/// Whether a share goes together with those given before it; so that who types them hears at once.
-///
-/// # Errors
-/// When it is of another set, or one of that number was given.
+/// Checks a share against those entered before it, for immediate feedback. Fails if it belongs to
+/// another set or repeats an index.
 pub fn check_next(given: &[&RecoveryShare], share: &RecoveryShare) -> Result<(), CombineError> {
     let Some(first) = given.first() else { return Ok(()) };
     let (at, index, set) = (given.len(), share.index(), *share.set());
@@ -235,34 +229,34 @@ pub fn check_next(given: &[&RecoveryShare], share: &RecoveryShare) -> Result<(),
     }
 }
 
-/// Why one share is not a share of a set.
+/// An error verifying a single share.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum AttestError {
-    /// It says so itself.
+    /// The share names a different set.
     #[error(
         "share {index} belongs to set {found}, but this recovery.pub was created together with \
          set {expected}"
     )]
     OtherSet {
-        /// The share's number.
+        /// Index of the share.
         index: u8,
-        /// The set it is of.
+        /// The set that it belongs to.
         found: ShareSet,
-        /// The set it should be of.
+        /// The expected set.
         expected: ShareSet,
     },
-    /// It says it is, but another one was made.
+    /// The share names this set, but does not match the recorded digest.
     #[error("share {index} (set {set}) has been altered, although its checksum is valid")]
     OtherShare {
-        /// The share's number.
+        /// Index of the share.
         index: u8,
-        /// The set.
+        /// The share's set.
         set: ShareSet,
     },
 }
 
 impl AttestError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -272,16 +266,16 @@ impl AttestError {
     }
 }
 
-/// What is public of a set of shares: enough to check one share alone, not enough to make one.
+/// The public digests of a set of shares. They can verify a single share but cannot recreate one.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ShareDigests {
     set: ShareSet,
-    /// By index, from share 1.
+    /// Digests in index order, starting with share 1.
     digests: Vec<[u8; 32]>,
 }
 
 impl ShareDigests {
-    /// Of all shares of a set, in order; `None` when they are not that.
+    /// Computes the digests. Returns `None` unless `shares` is a complete set in order.
     #[must_use]
     pub fn of(shares: &[RecoveryShare]) -> Option<Self> {
         let set = *shares.first()?.set();
@@ -300,16 +294,13 @@ impl ShareDigests {
         &self.digests
     }
 
-    /// The set.
+    /// Returns the share set.
     #[must_use]
     pub const fn set(&self) -> &ShareSet {
         &self.set
     }
 
-    /// Checks that a share is the one that was made.
-    ///
-    /// # Errors
-    /// When it is of another set, or not what was made.
+    /// Checks that a share belongs to this set and matches its recorded digest.
     pub fn attest(&self, share: &RecoveryShare) -> Result<(), AttestError> {
         let (index, found) = (share.index(), *share.set());
         if found != self.set {

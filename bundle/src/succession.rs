@@ -1,17 +1,17 @@
-//! Keys that follow others: how a recovery key names its successor, and how whoever pinned one finds
-//! the newest without believing a coordinator (invariant K3).
+//! Key succession. A recovery key signs its successor, so a client with a pinned key can verify the
+//! newest one without trusting a coordinator (invariant K3).
 
 use proto_types::{FleetId, LineageStatement, RecoverySuccession, SigningPublicKey};
 
 use crate::keys::{RecoverySecret, SigningKey};
 use crate::recovery_public::RecoveryPublic;
 
-/// A recovery key that another one followed, as coordinators tell of it.
+/// A previous recovery key, as reported by the coordinators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FormerRecovery {
-    /// Its public halves.
+    /// Its public keys.
     pub key: RecoveryPublic,
-    /// Its signature over the succession.
+    /// Its signature on the succession statement.
     pub signature: [u8; 64],
 }
 
@@ -29,7 +29,7 @@ fn succession(
 }
 
 impl RecoverySecret {
-    /// Signs that `next` follows this key in this fleet.
+    /// Signs that `next` succeeds this key in this fleet.
     #[must_use]
     pub fn sign_successor(&self, fleet: FleetId, next: &RecoveryPublic) -> [u8; 64] {
         let statement = succession(fleet, &self.public(), next);
@@ -38,7 +38,7 @@ impl RecoverySecret {
 }
 
 impl SigningKey {
-    /// Signs that a lineage is this key's.
+    /// Signs that a lineage belongs to this key.
     #[must_use]
     pub fn sign_lineage(&self, statement: &LineageStatement) -> [u8; 64] {
         self.sign_raw(&statement.signing_input())
@@ -46,8 +46,8 @@ impl SigningKey {
 }
 
 impl RecoveryPublic {
-    /// Whether the way from this pinned key to `newest`, over the keys that came before it, oldest
-    /// first, is signed at every step. A key leads to itself without any.
+    /// Returns whether every step from this pinned key to `newest` is signed. `former` lists the
+    /// previous keys, oldest first. A key leads to itself without any steps.
     #[must_use]
     pub fn leads_to(&self, fleet: FleetId, former: &[FormerRecovery], newest: &Self) -> bool {
         if self == newest {

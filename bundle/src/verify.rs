@@ -1,5 +1,6 @@
-//! Verifying whole bundle files, without any key: lead, trailer, signature, hash of the body,
-//! bounds of its records. Streams; memory is bounded whatever the file says. Opens nothing.
+//! Verifies bundle files without keys: the lead, trailer, signature, body hash and record bounds.
+//! Verification is streaming, and its memory use is bounded regardless of the input. Nothing is
+//! decrypted.
 
 use std::io::{Read, Seek, SeekFrom};
 
@@ -13,12 +14,12 @@ use crate::record::{MAX_SEALED_BYTES, MIN_SEALED_BYTES, NONCE_BYTES};
 use crate::wraps::MAX_WRAP_BYTES;
 use proto_types::{HeaderError, Sha256};
 
-/// A file whose bytes, header and signature belong together and meet what was expected.
+/// A file whose contents, header and signature are consistent and meet the reader's expectations.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Verified {
     /// SHA-256 of the whole file.
     pub id: BundleId,
-    /// Its header.
+    /// The signed header.
     pub header: SignedHeader,
     /// Length of the whole file.
     pub bytes: u64,
@@ -26,10 +27,10 @@ pub struct Verified {
     pub origin: Origin,
 }
 
-/// Reads a whole file and verifies everything that can be verified without a key (invariant B3).
+/// Reads a whole file and runs every check that needs no key (invariant B3).
 ///
-/// # Errors
-/// The first thing that is wrong: not a bundle, cut short, header, expectation, body, records.
+/// Returns the first error, in this order: not a bundle, truncation, header, expectation, body
+/// hash, records.
 pub fn verify_file(mut reader: impl Read, expect: &Expect) -> Result<Verified, OpenError> {
     let mut chunk = vec![0; 64 * 1024];
     let mut tail: Vec<u8> = Vec::with_capacity(chunk.len() + MAX_TRAILER_BYTES);
@@ -44,7 +45,7 @@ pub fn verify_file(mut reader: impl Read, expect: &Expect) -> Result<Verified, O
         };
         file_bytes += len as u64;
         tail.extend_from_slice(&chunk[..len]);
-        // What is further from the end than any trailer reaches is body.
+        // Bytes beyond the maximum trailer length from the end belong to the body.
         let body = tail.len().saturating_sub(MAX_TRAILER_BYTES);
         scan.feed(&tail[..body])?;
         tail.drain(..body);
@@ -52,10 +53,7 @@ pub fn verify_file(mut reader: impl Read, expect: &Expect) -> Result<Verified, O
     scan.finish(&tail, file_bytes, expect)
 }
 
-/// As [`verify_file`], of a file that is in memory.
-///
-/// # Errors
-/// As [`verify_file`].
+/// Like [`verify_file`], for a file in memory.
 pub fn verify_bytes(file: &[u8], expect: &Expect) -> Result<Verified, OpenError> {
     let mut scan = Scan::default();
     let body = file.len().saturating_sub(MAX_TRAILER_BYTES);
@@ -63,10 +61,8 @@ pub fn verify_bytes(file: &[u8], expect: &Expect) -> Result<Verified, OpenError>
     scan.finish(&file[body..], file.len() as u64, expect)
 }
 
-/// Reads lead and trailer of a file and checks them; the body is not looked at, the id not known.
-///
-/// # Errors
-/// When it is no bundle, is cut short, or does not meet what is expected.
+/// Reads and checks only the lead and trailer of a file. Does not verify the body or compute the
+/// ID.
 pub fn read_header<F: Read + Seek>(
     file: &mut F,
     expect: &Expect,
@@ -85,7 +81,7 @@ pub fn read_header<F: Read + Seek>(
     Ok((signed, origin))
 }
 
-/// The records of a body that was verified, each as the bytes of the whole record.
+/// Splits a verified body into its records.
 pub(crate) fn records<'a>(file: &'a [u8], header: &SignedHeader) -> Vec<&'a [u8]> {
     let header = header.header();
     let mut rest = usize::try_from(header.body_bytes)
@@ -106,7 +102,7 @@ pub(crate) fn records<'a>(file: &'a [u8], header: &SignedHeader) -> Vec<&'a [u8]
     records
 }
 
-/// Bytes of a record after its length field.
+/// Returns the number of bytes in a record after its length field.
 fn after_length(kind: BundleKind, len: u32) -> u64 {
     match kind {
         BundleKind::Wraps => u64::from(len),
@@ -122,7 +118,7 @@ fn read_trailer(
     (kind, format): (BundleKind, BundleFormat),
 ) -> Result<SignedHeader, OpenError> {
     let signed = SignedHeader::from_tail(tail, file_bytes).map_err(|error| match error {
-        // The lead was right, so it is one of ours without its end.
+        // The lead is valid, so this is a truncated bundle.
         HeaderError::NotABundle { .. } | HeaderError::Truncated { .. } => {
             OpenError::CutShort { bytes: file_bytes }
         }
@@ -137,18 +133,19 @@ fn read_trailer(
     Ok(signed)
 }
 
-/// Takes in a body piece by piece: its hash, its lead, and whether records tile it.
+/// Scans a body incrementally: hashes it, parses its lead, and checks that the records cover it
+/// exactly.
 #[derive(Default)]
 struct Scan {
     hash: Sha256,
-    /// The lead, then each record's length field, as far as it was seen.
+    /// Bytes read so far of the lead or the current record's length field.
     field: Vec<u8>,
     lead: Option<(BundleKind, BundleFormat)>,
-    /// Bytes left of the record that is being passed over.
+    /// Remaining bytes of the current record.
     skip: u64,
     records: u32,
-    /// The first record whose length cannot be; told only once the hash was compared, because
-    /// a wrong hash says more.
+    /// Index of the first record with an invalid length. It is reported only after the hash check,
+    /// because a hash mismatch is more informative.
     broken: Option<u32>,
 }
 
@@ -197,14 +194,14 @@ impl Scan {
         Ok(())
     }
 
-    /// `tail` holds the rest of the body and the trailer.
+    /// Completes the verification. `tail` holds the rest of the body and the trailer.
     fn finish(
         mut self,
         tail: &[u8],
         file_bytes: u64,
         expect: &Expect,
     ) -> Result<Verified, OpenError> {
-        // Of a short file, some or all of the lead is still in the tail.
+        // In a short file, part or all of the lead is still in the tail.
         let lead = match self.lead {
             Some(lead) => lead,
             None => BundleKind::from_lead(&[&self.field[..], tail].concat())?,

@@ -1,6 +1,9 @@
-//! The wraps file of a key bundle: its content key wrapped under the cluster's KEK and, by HPKE,
-//! to the fleet's recovery key. Both name what they belong to, and commit to their key, so that
-//! a wrong key is told from damage before anything is decrypted. Replaceable without the bundle.
+//! The wrapped keys file of a key bundle. It holds the bundle's content key encrypted twice: with
+//! the cluster's KEK, and with HPKE to the fleet's recovery key.
+//!
+//! Both wraps are bound to their bundle and include a key commitment, so a wrong key is
+//! distinguished from damage before decryption. The file can be replaced without rewriting the key
+//! bundle.
 
 use std::convert::Infallible;
 use std::io::Write;
@@ -29,12 +32,12 @@ use crate::secret::Secret32;
 use crate::verify::{Verified, records, verify_bytes};
 use crate::{OpenError, SealError, check_lineage};
 
-/// Longest record of a wraps file, its length field not counted.
+/// Maximum length of a record in this file, excluding its length field.
 pub(crate) const MAX_WRAP_BYTES: u32 = 1024;
 
 const KEK_WRAP: u8 = 1;
 const RECOVERY_WRAP: u8 = 2;
-/// X25519-HKDF-SHA256, HKDF-SHA256, AES-256-GCM, as RFC 9180 numbers them.
+/// RFC 9180 identifiers of X25519-HKDF-SHA256, HKDF-SHA256 and AES-256-GCM.
 const HPKE_SUITE: [u16; 3] = [0x0020, 0x0001, 0x0002];
 
 const KEK_DOMAIN: &[u8] = b"strongroom kek wrap v1";
@@ -47,31 +50,31 @@ const SEALED_KEY_BYTES: usize = 32 + TAG_BYTES;
 const KEK_WRAP_BYTES: usize = 1 + 1 + 2 + 4 + 32 + NONCE_BYTES + SEALED_KEY_BYTES;
 const RECOVERY_WRAP_BYTES: usize = 1 + 1 + 6 + 32 + 32 + 32 + SEALED_KEY_BYTES;
 
-/// What a wraps file says of itself, without any key.
+/// The metadata of a wrapped keys file, which is readable without a key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct WrapNames {
     /// The key bundle whose content key is wrapped.
     pub key_bundle: BundleId,
-    /// The generation of the KEK of the first wrap.
+    /// Generation of the KEK used for the first wrap.
     pub kek_generation: Generation,
-    /// The recovery key that the second wrap is sealed to.
+    /// The recovery key that the second wrap is encrypted to.
     pub recovery_key: KeyFingerprint,
 }
 
-/// A wraps file that was opened.
+/// A decrypted wrapped keys file.
 pub struct OpenedWraps {
-    /// The file.
+    /// The verified file.
     pub file: Verified,
-    /// What it says of itself.
+    /// The file's metadata.
     pub names: WrapNames,
     /// The content key of the key bundle.
     pub content_key: ContentKey,
 }
 
-/// Writes the wraps of a key bundle: under the keyring's current KEK and to the recovery key.
+/// Writes the wrapped keys of a key bundle, using the keyring's current KEK and the recovery key.
 ///
-/// # Errors
-/// When the writer fails, the lineages differ, or the recovery key is no valid point.
+/// Fails on a write error, if the lineages differ, or if the recovery key is not a valid curve
+/// point.
 pub fn seal_wraps<W: Write>(
     writer: W,
     keyring: &Keyring,
@@ -98,18 +101,15 @@ pub fn seal_wraps<W: Write>(
     file.finish(header, signing)
 }
 
-/// What a wraps file names; verifies it but opens nothing.
-///
-/// # Errors
-/// When the file is damaged or does not meet what is expected.
+/// Verifies a wrapped keys file and returns its metadata, without decrypting it.
 pub fn read_wrap_names(file: &[u8], expect: &Expect) -> Result<WrapNames, OpenError> {
     Wraps::read(file, expect).map(|wraps| wraps.names())
 }
 
-/// Opens the first wrap.
+/// Decrypts the content key with the KEK.
 ///
 /// # Errors
-/// [`OpenError::WrongKek`] when it is another KEK; what [`crate::verify_bytes`] finds.
+/// Returns [`OpenError::WrongKek`] for a different KEK, or any error from [`crate::verify_bytes`].
 pub fn open_wraps_with_kek(
     file: &[u8],
     kek: &Kek,
@@ -120,10 +120,11 @@ pub fn open_wraps_with_kek(
     Ok(OpenedWraps { names: wraps.names(), file: wraps.file, content_key })
 }
 
-/// Opens the second wrap.
+/// Decrypts the content key with the recovery key.
 ///
 /// # Errors
-/// [`OpenError::WrongRecoveryKey`] when it is another one; what [`crate::verify_bytes`] finds.
+/// Returns [`OpenError::WrongRecoveryKey`] for a different key, or any error from
+/// [`crate::verify_bytes`].
 pub fn open_wraps_with_recovery(
     file: &[u8],
     recovery: &RecoverySecret,
@@ -146,7 +147,7 @@ struct RecoveryWrap {
     sealed: [u8; SEALED_KEY_BYTES],
 }
 
-/// A wraps file taken apart, still closed.
+/// A parsed wrapped keys file that is not decrypted yet.
 struct Wraps {
     file: Verified,
     kek: KekWrap,
@@ -165,7 +166,7 @@ impl Wraps {
         if header.predecessor.is_zero() {
             return Err(bad_field("predecessor"));
         }
-        // They are as their signer made them: a suite that is not known here is a newer one.
+        // The signature is valid, so an unknown suite comes from a newer version.
         let suites =
             [(kek, &SUITE_AES256GCM_HKDF_SHA256.to_le_bytes()[..]), (recovery, &hpke_suite()[..])];
         for (index, (wrap, known)) in (0..).zip(suites) {
@@ -243,8 +244,8 @@ fn content_key(bytes: &[u8]) -> Option<ContentKey> {
     Secret32::from_slice(bytes).map(ContentKey::from_secret)
 }
 
-/// Key and commitment of one wrap: both from the KEK and the wrap's nonce, so that no two wraps
-/// share a key and a KEK that fits the commitment is the one that derived the key.
+/// The key and commitment of one wrap. Both are derived from the KEK and the wrap's nonce, so no
+/// two wraps share a key, and a KEK that matches the commitment is the one that derived the key.
 struct KekWrapKeys {
     key: Secret32,
     commitment: Secret32,
@@ -259,7 +260,7 @@ impl KekWrapKeys {
     }
 }
 
-/// Associated data of the first wrap (invariant K2).
+/// Returns the associated data of the KEK wrap (invariant K2).
 fn kek_context(header: &ClearHeader) -> Vec<u8> {
     associated_data(&[
         KEK_DOMAIN,
@@ -272,7 +273,7 @@ fn kek_context(header: &ClearHeader) -> Vec<u8> {
     ])
 }
 
-/// Info and associated data of the second wrap (invariant K2).
+/// Returns the HPKE info and associated data of the recovery wrap (invariant K2).
 fn recovery_context(header: &ClearHeader) -> Vec<u8> {
     associated_data(&[
         RECOVERY_DOMAIN,
@@ -363,7 +364,7 @@ fn wrap_to_recovery(
     Ok(wrap)
 }
 
-/// The first wrap, if it is well formed and says what the signed header says.
+/// Parses the KEK wrap. Returns `None` if it is malformed or disagrees with the signed header.
 fn read_kek_wrap(wrap: &[u8], header: &ClearHeader) -> Option<KekWrap> {
     let mut fields = Fields(wrap);
     let known = fields.take::<2>()? == [KEK_WRAP, 0]
@@ -374,7 +375,7 @@ fn read_kek_wrap(wrap: &[u8], header: &ClearHeader) -> Option<KekWrap> {
     (known && fields.0.is_empty()).then_some(wrap)
 }
 
-/// The second wrap, if it is well formed and says what the signed header says.
+/// Parses the recovery wrap. Returns `None` if it is malformed or disagrees with the signed header.
 fn read_recovery_wrap(wrap: &[u8], header: &ClearHeader) -> Option<RecoveryWrap> {
     let mut fields = Fields(wrap);
     let known = fields.take::<2>()? == [RECOVERY_WRAP, 0]
@@ -398,7 +399,7 @@ impl Fields<'_> {
     }
 }
 
-/// The randomness that was handed in, as HPKE wants it.
+/// Adapts the caller's randomness source to the `rand_core` traits.
 pub(crate) struct HandedIn<'a>(pub(crate) &'a dyn Random);
 
 impl TryRng for HandedIn<'_> {

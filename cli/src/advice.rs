@@ -1,5 +1,7 @@
-//! An error, looked at once more with what the person gave: a file in the place of another, a mistyped name, damage
-//! that no coordinator can mend. Only after a verb has failed, so that nothing is refused here that would work.
+//! Refines errors using the command's arguments. Detects a file of the wrong kind, a mistyped
+//! cluster name, and damage in a local file that coordinators cannot repair.
+//!
+//! This runs only after a command has failed, so it never rejects input that would work.
 
 use std::path::Path;
 
@@ -12,7 +14,7 @@ use crate::file_kind::{self, FileKind};
 use crate::names;
 use crate::takes::{Given, Takes};
 
-/// The error as people are told it.
+/// Returns `error` with a more specific message or remedy, if the arguments suggest one.
 pub(crate) async fn follow(error: CliError, given: &[Given], context: &Context) -> CliError {
     if let Some(wrong) = wrong_file(&error, given) {
         return wrong;
@@ -39,7 +41,7 @@ pub(crate) async fn follow(error: CliError, given: &[Given], context: &Context) 
     if is_of_file { error.found_in_file() } else { error }
 }
 
-/// Each file that was given, with its option and what that takes.
+/// Yields each file argument with its option and the file kinds that the option accepts.
 fn files(given: &[Given]) -> impl Iterator<Item = (&Given, &'static [FileKind], &Path)> {
     let of_files = given.iter().filter_map(|given| match given.takes {
         Takes::File(kinds) => Some((given, kinds)),
@@ -54,12 +56,12 @@ fn is_named(error: &CliError, path: &Path) -> bool {
     error.message().contains(&shown::path(path))
 }
 
-/// Where the error is about a file that is plainly something else.
+/// Returns a replacement error if `error` concerns a file that is clearly of the wrong kind.
 fn wrong_file(error: &CliError, all: &[Given]) -> Option<CliError> {
     files(all).filter(|(_, _, path)| is_named(error, path)).find_map(|(given, kinds, path)| {
         let (wanted, found) = (kinds[0], file_kind::of(path));
         let is = *found.first().filter(|_| found.iter().all(|is| !kinds.contains(is)))?;
-        // Any text may be a config with a fault, or an audit log that was changed.
+        // Any text file could be an invalid config or a modified audit log.
         let may_be_it = error.code() != Code::Damaged || wanted == FileKind::Audit;
         if is == FileKind::Text && may_be_it {
             return None;
@@ -85,7 +87,7 @@ fn wrong_file(error: &CliError, all: &[Given]) -> Option<CliError> {
     })
 }
 
-/// The cluster that was probably meant by one that is not known.
+/// Returns the known cluster name that is closest to an unknown one in the arguments.
 fn meant<'k>(given: &[Given], known: &[&'k str]) -> Option<&'k str> {
     let named = given.iter().filter(|given| matches!(given.takes, Takes::Cluster | Takes::Point));
     let values = named.flat_map(|given| &given.values).filter_map(|value| value.to_str());

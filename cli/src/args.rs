@@ -1,5 +1,5 @@
-//! The command line as a whole: what is common to all verbs, and the list of verbs. Each verb's
-//! own arguments stand beside its code.
+//! Top-level command-line parsing: global options and the list of commands. Each command defines
+//! its own arguments next to its implementation.
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -38,7 +38,7 @@ pub struct Cli {
     pub(crate) given: Vec<Given>,
 }
 
-/// Where the help of each verb has them: below its own.
+/// Help heading for the global options, shown below each command's own options.
 const COMMON: &str = "Common options";
 
 /// Flags shared by all commands.
@@ -105,7 +105,7 @@ pub enum Format {
 }
 
 impl Format {
-    /// Whether this is JSON or YAML.
+    /// Returns `true` for JSON and YAML.
     #[must_use]
     pub const fn is_structured(self) -> bool {
         matches!(self, Self::Json | Self::Yaml)
@@ -196,22 +196,22 @@ pub enum Command {
     Version,
 }
 
-/// What reading the command line ended with.
+/// The result of parsing the command line.
 pub enum Parsed {
-    /// A verb to run.
+    /// A command to run.
     Run(Box<Cli>),
-    /// Help or version to print.
+    /// Help or version text to print.
     Print(String),
-    /// No valid command line, with the form the error should have.
+    /// A usage error and the format to print it in.
     Refused(CliError, Format),
 }
 
-/// The verbs, with help that fits a terminal; into a pipe no line is broken.
+/// Builds the clap command. Help is wrapped to the terminal width, and is not wrapped when piped.
 fn command() -> clap::Command {
     help::lay_out(Cli::command()).term_width(output::columns().map_or(0, usize::from))
 }
 
-/// Reads a command line, program name first.
+/// Parses a command line whose first element is the program name.
 pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Parsed {
     let home = std::env::var("HOME").unwrap_or_default();
     let arguments: Vec<OsString> =
@@ -219,7 +219,8 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Parsed {
     match read(&arguments) {
         Ok(cli) => Parsed::Run(Box::new(cli)),
         Err(error) if !error.use_stderr() => Parsed::Print(help::render(&error)),
-        // A variable counts as an argument, and what says nothing else gets the same help as without it.
+        // clap counts a set environment variable as an argument. Parse again without the variables,
+        // so that a missing subcommand prints the same help in both cases.
         Err(error) if error.kind() == ErrorKind::MissingSubcommand => {
             let mut command = without_empty_variables(command(), &|_| true);
             let without = command.try_get_matches_from_mut(&arguments).err();
@@ -229,7 +230,7 @@ pub fn parse(arguments: impl IntoIterator<Item = OsString>) -> Parsed {
     }
 }
 
-/// What a shell makes of `~/`, which it does not see in `--to=~/restored`, nor in quotes.
+/// Expands a leading `~`, which shells do not do in `--to=~/restored` or inside quotes.
 pub(crate) fn at_home(argument: OsString, home: &str) -> OsString {
     let text = argument.to_str().filter(|_| !home.is_empty()).unwrap_or_default();
     let start = match text.find('=') {
@@ -244,7 +245,7 @@ pub(crate) fn at_home(argument: OsString, home: &str) -> OsString {
     }
 }
 
-/// An empty variable is none, as it is to kubectl and in a coordinator's config.
+/// Treats empty environment variables as unset, as kubectl and the coordinator config do.
 fn without_empty_variables(
     command: clap::Command,
     is_empty: &impl Fn(&OsStr) -> bool,
@@ -275,7 +276,7 @@ fn refused(error: &clap::Error, arguments: &[OsString]) -> Parsed {
         let refusal = CliError::usage("a command is required").with_remedy(format!("\n{text}"));
         return Parsed::Refused(refusal, wanted_format(arguments));
     }
-    // clap's text is "error: SENTENCE", then tips and usage after empty lines.
+    // clap prints "error: SENTENCE", followed by tips and usage, separated by blank lines.
     let text = text.strip_prefix("error: ").unwrap_or(&text);
     let (sentence, rest) = text.split_once("\n\n").unwrap_or((text, ""));
     let sentence = sentence.split_whitespace().collect::<Vec<_>>().join(" ");
@@ -286,7 +287,7 @@ fn refused(error: &clap::Error, arguments: &[OsString]) -> Parsed {
     Parsed::Refused(refusal, wanted_format(arguments))
 }
 
-/// The form that a command line asks for although it is not valid as a whole.
+/// Extracts the requested output format from a command line that failed to parse.
 fn wanted_format(arguments: &[OsString]) -> Format {
     let words = arguments.iter().map(|word| word.to_str().unwrap_or_default());
     let mut words = words.take_while(|word| *word != "--");

@@ -1,16 +1,16 @@
-//! Over the whole tree of verbs: an option that only makes sense beside another is refused without it,
-//! whatever else stands there.
+//! Checks across all commands that an option that requires another is rejected without it,
+//! regardless of the remaining options.
 
 use clap::error::{ContextKind, ContextValue};
 use clap::{Arg, ArgAction, Command};
 
 use super::*;
 
-/// Values of which each option takes one.
+/// Sample values. Every option accepts at least one of them.
 const VALUES: [&str; 11] =
     ["1", "a@1", "1d", "a=b", "a:1", "[::1]:1", "name", "1MiB", "viewer", "ab", "a/b"];
 
-/// A verb with its words.
+/// A leaf command with its path and options.
 struct Verb {
     words: Vec<String>,
     options: Vec<Arg>,
@@ -28,7 +28,7 @@ fn verbs(command: &Command, words: &[String], found: &mut Vec<Verb>) {
 }
 
 impl Verb {
-    /// What clap says of these options.
+    /// Returns clap's error for these options, if any.
     fn refusal(&self, options: &[(&Arg, &str)]) -> Option<clap::Error> {
         let words = options.iter().flat_map(|(option, value)| {
             let name = option.get_long().map(|long| format!("--{long}"));
@@ -52,12 +52,12 @@ impl Verb {
     }
 }
 
-/// An option as refusals name it.
+/// Formats an option the way clap's errors do.
 fn name(option: &Arg) -> String {
     option.to_string().replace('[', "<").replace(']', ">")
 }
 
-/// What a refusal says is missing.
+/// Returns the missing required arguments that an error lists.
 fn missing(refusal: Option<&clap::Error>) -> Vec<String> {
     let refusal = refusal.filter(|refusal| refusal.kind() == ErrorKind::MissingRequiredArgument);
     match refusal.and_then(|refusal| refusal.get(ContextKind::InvalidArg)) {
@@ -66,7 +66,8 @@ fn missing(refusal: Option<&clap::Error>) -> Vec<String> {
     }
 }
 
-/// Whether the verb goes with these options, and whatever else it asks for but for `needed`.
+/// Returns whether the command parses with `given` plus any other required options, but without
+/// `needed`.
 fn goes_without(verb: &Verb, all: &[(&Arg, &str)], given: &[(&Arg, &str)], needed: &str) -> bool {
     let mut given = given.to_vec();
     loop {
@@ -101,8 +102,8 @@ fn an_option_that_needs_another_is_refused_without_it_whatever_else_is_there() {
             let alone = missing(verb.refusal(&[*option]).as_ref());
             for needed in alone.iter().filter(|name| !always.contains(name)) {
                 needs += 1;
-                // Alone with what the verb always asks for, and beside each of the others.
-                // A required group is written as `<--flag|POSITIONAL>`.
+                // Try the option with only the always-required arguments, and with each other
+                // option. A required group is written as `<--flag|POSITIONAL>`.
                 let is_in_group = |other: &str| {
                     needed.contains('|') && needed.contains(other.trim_matches(['<', '>']))
                 };

@@ -1,5 +1,6 @@
-//! Completion in shells. The script of `strongroom completion` calls the program at each Tab, with a variable that
-//! says so; it answers with what may stand there, and never with an error.
+//! Dynamic shell completion. On each Tab, the script from `strongroom completion` runs the program
+//! with an environment variable set. The program then prints the candidates and never reports an
+//! error.
 
 mod fleet;
 
@@ -16,11 +17,12 @@ use crate::args::{self, Cli};
 use crate::finding_kinds;
 use crate::takes::{self, Takes};
 
-/// Names the shell that asks.
+/// Environment variable that names the shell requesting completions.
 const VARIABLE: &str = "STRONGROOM_COMPLETE";
 const PROGRAM: &str = "strongroom";
 
-/// The library's own takes words as bash cuts them, which is also at the `@` of a point and at `=`.
+/// Custom bash script. The one from `clap_complete` uses bash's word splitting, which also splits
+/// at `=` and at the `@` in a backup ID.
 const BASH: &str = r#"_strongroom() {
     mapfile -t COMPREPLY < <(STRONGROOM_COMPLETE=bash strongroom -- "${COMP_LINE:0:COMP_POINT}" "$2" 2>/dev/null)
     # An empty line alone: a path, which bash completes itself.
@@ -31,10 +33,11 @@ const BASH: &str = r#"_strongroom() {
 }
 complete -o nosort -F _strongroom strongroom
 "#;
-/// From a file in `fpath`, the script is read at the first Tab, which wants its answer too.
+/// When autoloaded from `fpath`, the script runs on the first Tab and must also complete that
+/// request.
 const ZSH_LOADED: &str =
     "if [[ $funcstack[1] == _strongroom ]]; then _clap_dynamic_completer_strongroom; fi\n";
-/// Stands for whatever path there is, and for the cursor in a line: no argument has it.
+/// Placeholder for any path, and for the cursor position in a line. Arguments cannot contain NUL.
 const MARK: &str = "\0";
 
 /// A shell.
@@ -48,11 +51,11 @@ pub enum Shell {
     Fish,
 }
 
-/// What a shell has to read.
+/// Returns the completion script for `shell`.
 pub(crate) fn script(shell: Shell) -> String {
     let of = |shell: &dyn EnvCompleter| {
         let mut text = Vec::new();
-        // Memory takes it.
+        // Writing to a `Vec` cannot fail.
         let _ = shell.write_registration(VARIABLE, PROGRAM, PROGRAM, PROGRAM, &mut text);
         String::from_utf8_lossy(&text).into_owned()
     };
@@ -63,7 +66,7 @@ pub(crate) fn script(shell: Shell) -> String {
     }
 }
 
-/// The answer, where it is a shell that asks.
+/// Returns the completion output, or `None` if this invocation is not a completion request.
 #[must_use]
 pub fn answer() -> Option<Vec<u8>> {
     let shell = Shell::from_str(&std::env::var(VARIABLE).ok()?, false).ok()?;
@@ -86,10 +89,11 @@ fn by_library(shell: &dyn EnvCompleter, words: Vec<OsString>, at: usize) -> Opti
     Some(answer)
 }
 
-/// Of the line up to the cursor, and the end of its last word that bash will replace.
+/// Completes for bash. `asked` holds the line up to the cursor and the suffix of its last word that
+/// bash will replace.
 fn for_bash(asked: &[OsString]) -> Option<String> {
     let [line, replaced] = asked else { return None };
-    // A quote may still be open.
+    // The line may end inside an unclosed quote.
     let line = line.to_str()?;
     let split = |quote| shlex::split(&format!("{line}{MARK}{quote}"));
     let words = ["", "'", "\""].into_iter().find_map(split)?;
@@ -110,7 +114,7 @@ fn for_bash(asked: &[OsString]) -> Option<String> {
     )
 }
 
-/// The verbs, with what each option offers where `words[at]` is being typed.
+/// Builds the clap command with completers attached, for completing `words[at]`.
 fn command(words: &[OsString], at: usize, marks_paths: bool) -> Command {
     let home = std::env::var("HOME").unwrap_or_default();
     let set = std::env::var_os("STRONGROOM_OPERATOR_DIR").filter(|set| !set.is_empty());
@@ -119,7 +123,8 @@ fn command(words: &[OsString], at: usize, marks_paths: bool) -> Command {
     let offers = Offers {
         fleet: Fleet { directory: PathBuf::from(args::at_home(directory, &home)) },
         cluster: value_of("--cluster", words).map(str::to_owned),
-        // As with kubectl, options come after a hyphen, and where there is nothing else.
+        // As in kubectl, flags are offered only after a hyphen or when there are no other
+        // candidates.
         has_options: words.get(at).is_some_and(|word| word.as_encoded_bytes().starts_with(b"-")),
         marks_paths,
     };
@@ -127,7 +132,7 @@ fn command(words: &[OsString], at: usize, marks_paths: bool) -> Command {
     command.disable_help_flag(!offers.has_options).disable_version_flag(!offers.has_options)
 }
 
-/// What an option was given on the line.
+/// Returns the value of `option` on the command line.
 fn value_of<'w>(option: &str, words: &'w [OsString]) -> Option<&'w str> {
     words.iter().enumerate().find_map(|(at, word)| match word.to_str()?.strip_prefix(option)? {
         "" => words.get(at + 1)?.to_str(),
@@ -137,7 +142,7 @@ fn value_of<'w>(option: &str, words: &'w [OsString]) -> Option<&'w str> {
 
 struct Offers {
     fleet: Fleet,
-    /// That of `--cluster`.
+    /// The value of `--cluster`.
     cluster: Option<String>,
     has_options: bool,
     marks_paths: bool,

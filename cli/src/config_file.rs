@@ -1,5 +1,5 @@
-//! Reads TOML files of ours. Unknown keys are refused, and every problem names file, line, key and
-//! what to do.
+//! Reads strongroom's TOML config files. Unknown keys are rejected, and errors include the file,
+//! line, key and a remedy.
 
 use std::path::Path;
 
@@ -10,10 +10,10 @@ use serde::de::DeserializeOwned;
 
 use crate::error::{CliError, Result};
 
-/// Reads a config file into `T`, which denies unknown fields.
+/// Reads a config file into `T`, which must deny unknown fields.
 ///
 /// # Errors
-/// `INVALID_CONFIG`, naming the file, and the line and key where there is one.
+/// Returns `INVALID_CONFIG` with the file name and, if known, the line and key.
 pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
     let text = InputLimit::CONFIG.read_text(path).map_err(|error| {
         CliError::new(
@@ -26,7 +26,7 @@ pub fn read<T: DeserializeOwned>(path: &Path) -> Result<T> {
             let end = span.start.min(text.len());
             text.as_bytes()[..end].iter().filter(|byte| **byte == b'\n').count() + 1
         });
-        // toml ends some messages with a newline and a list; people get one sentence.
+        // Some `toml` messages end with a newline and a list. Collapse them into one line.
         let message = error.message().split_whitespace().collect::<Vec<_>>().join(" ");
         let place = match line {
             Some(line) => format!("{} line {line}", shown::path(path)),

@@ -1,5 +1,4 @@
-//! What `main` hands to every verb: where to print, the environment, and where the operator's
-//! files are.
+//! The context that `main` passes to every command: output, environment and the operator directory.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,21 +17,21 @@ use crate::output::Screen;
 use crate::readers::Readers;
 use crate::when::{self, Moment, Sense};
 
-/// What a verb takes from outside.
+/// The external dependencies of a command.
 pub struct Context {
-    /// Where it prints.
+    /// Destination of the command's output.
     pub screen: Screen,
-    /// Clock, randomness, network, tasks.
+    /// Clock, randomness, network and task spawning.
     pub env: Env,
-    /// The present, in the person's time zone.
+    /// The current time in the user's time zone.
     pub now: Zoned,
     operator_dir: Option<PathBuf>,
     used: Mutex<Option<Used>>,
-    /// Points of the fleet that the verb reads.
+    /// The fleet's backups that the command is reading.
     pub(crate) readers: Readers,
 }
 
-/// The operator's certificate that a verb used.
+/// The user's certificate and the client that a command used.
 #[derive(Clone)]
 struct Used {
     files: TlsFiles,
@@ -40,13 +39,13 @@ struct Used {
     client: Arc<FleetClient>,
 }
 
-/// A verb that is done waits this long for its certificate to be renewed, and no longer.
+/// Maximum time that a finished command waits for certificate renewal.
 const RENEWAL: Duration = Duration::from_secs(10);
-/// And this long for a word on the fleet's authority, which it just answered under.
+/// Timeout for querying the fleet's CA. It is short because the fleet has just responded.
 const LOOK: Duration = Duration::from_secs(2);
 
 impl Context {
-    /// The process's own. `home` is the person's home directory.
+    /// Creates the context for this process. `home` is the user's home directory.
     #[must_use]
     pub fn of_process(global: &Global, home: Option<PathBuf>) -> Self {
         let operator_dir = global
@@ -63,10 +62,8 @@ impl Context {
         }
     }
 
-    /// The directory of `operator.toml`.
-    ///
-    /// # Errors
-    /// When none was given and there is no home directory.
+    /// Returns the directory that contains `operator.toml`. Fails if none was specified and there
+    /// is no home directory.
     pub fn operator_dir(&self) -> Result<PathBuf> {
         self.operator_dir.clone().ok_or_else(|| {
             CliError::usage("cannot locate operator.toml: HOME is not set")
@@ -74,16 +71,14 @@ impl Context {
         })
     }
 
-    /// The present by the clock that was handed in.
+    /// Returns the current time from the injected clock.
     #[must_use]
     pub fn log_now(&self) -> LogTime {
         self.env.clock.now()
     }
 
-    /// Reads the moment that an option was given, and tells people how it was understood.
-    ///
-    /// # Errors
-    /// When it is none, or none that the option can use.
+    /// Parses the point in time passed to `option` and prints how it was interpreted. Fails if it
+    /// is invalid or out of range for the option.
     pub(crate) fn moment(&self, option: &str, text: &str, sense: Sense<'_>) -> Result<Moment> {
         let moment = when::read(text, sense, &self.now);
         let moment = moment.map_err(|error| CliError::usage(format!("{option}: {error}")))?;
@@ -91,31 +86,30 @@ impl Context {
         Ok(moment)
     }
 
-    /// Notes that a verb shows this certificate to the fleet.
+    /// Records the certificate and client that the command uses to connect to the fleet.
     pub(crate) fn uses(&self, files: TlsFiles, tls: TlsMaterial, client: Arc<FleetClient>) {
         let used = Some(Used { files, tls: Arc::new(tls), client });
         *self.used.lock().unwrap_or_else(PoisonError::into_inner) = used;
     }
 
-    /// The client by which the verb has asked the fleet, if it has.
+    /// Returns the fleet client, if the command has created one.
     pub(crate) fn client(&self) -> Option<Arc<FleetClient>> {
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner);
         used.as_ref().map(|used| used.client.clone())
     }
 
-    /// Has people told this if they interrupt the verb from now on.
-    ///
-    /// # Errors
-    /// When the process cannot listen for signals.
+    /// Sets the message to print if the command is interrupted from now on. Fails if the signal
+    /// handler cannot be installed.
     pub(crate) fn if_interrupted(&self, words: &'static str) -> Result<()> {
         self.readers.say(self.screen, words)
     }
 
-    /// Trusts from now on whom the fleet's certificate authority leads to, if another one followed; and
-    /// says whether the certificate that was used is of an older one.
+    /// Updates the trusted roots if the fleet's CA has been rotated. Returns whether the
+    /// certificate in use was issued by an older CA.
     ///
     /// # Errors
-    /// When the fleet does not answer, or names a root that the trusted one did not name.
+    /// Fails if the fleet does not respond, or reports a root that the trusted root did not
+    /// designate.
     pub(crate) async fn follow_authority(&self) -> Result<bool> {
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).clone();
         let Some(Used { files, tls, client }) = used else { return Ok(false) };
@@ -125,11 +119,11 @@ impl Context {
         }
     }
 
-    /// Renews the certificate that was used, where two thirds of its life are over or the fleet's
-    /// authority is another one. What keeps it from that is told and ends nothing: it is still valid.
+    /// Renews the certificate in use if two thirds of its lifetime have passed or the fleet's CA
+    /// has been rotated. A failure is only a warning, because the certificate is still valid.
     pub(crate) async fn renew_if_due(&self, has_answered: bool) {
         let looked = async {
-            // Whoever got no answer is not kept waiting for another one.
+            // If the fleet did not respond to the command, do not wait for it again.
             if has_answered { self.follow_authority().await } else { Ok(false) }
         };
         let is_behind = match tokio::time::timeout(LOOK, looked).await {
@@ -138,7 +132,7 @@ impl Context {
                 self.screen.warn(&format!("cannot check for a new fleet CA: {error}"));
                 false
             }
-            // The next verb asks again.
+            // The next command checks again.
             Err(_) => false,
         };
         let used = self.used.lock().unwrap_or_else(PoisonError::into_inner).take();
@@ -153,7 +147,7 @@ impl Context {
             Ok(Ok(())) => {
                 self.screen.note("your certificate was renewed");
                 if is_behind {
-                    // So that the fleet knows that nobody waits for this operator any more.
+                    // Report the new CA, so that the rotation no longer waits for this user.
                     client.show(tls.facts().authority);
                     let _ = tokio::time::timeout(LOOK, renewal::look(&client)).await;
                 }

@@ -1,16 +1,16 @@
-//! A coordinator's directory as `fleet init` and `coordinator join` make it: its config file and
-//! what that names. Paths in the config are relative to it.
+//! Writes a coordinator's directory for `fleet init` and `coordinator join`: the config file and
+//! the files that it references. Paths in the config are relative to this directory.
 //!
-//! ```text
-//! coordinator.toml
-//! tls/ca.pem  tls/node.pem  tls/node.key                what everybody trusts, and who it is
-//! tls/authority.pem  tls/authority.key                  what it certifies joining coordinators with
-//! tls/authority.sealed                                  first coordinator only: the root's key, sealed
-//! tls/admin.pem                                         the same: the first admin's certificate, to be listed
-//! policy.yaml                                           the same: what the fleet was founded to keep, if anything
-//! settings/                                             files that sections taken over name
-//! data/                                                 made at its first start
-//! ```
+//! - `coordinator.toml`: the config file
+//! - `tls/ca.pem`, `tls/node.pem`, `tls/node.key`: the root CA, and this node's certificate and key
+//! - `tls/authority.pem`, `tls/authority.key`: the CA that issues certificates to joining
+//!   coordinators
+//! - `tls/authority.sealed` (first coordinator only): the encrypted root key
+//! - `tls/admin.pem` (first coordinator only): the first admin's certificate, so that it can be
+//!   listed
+//! - `policy.yaml` (first coordinator only): the initial retention policy, if any
+//! - `settings/`: files that inherited config sections reference
+//! - `data/`: created on the first start
 
 use std::path::{Path, PathBuf};
 
@@ -22,54 +22,50 @@ use serde::Serialize;
 use crate::error::{CliError, Result};
 use crate::private_file;
 
-/// Name of the config file.
 pub const CONFIG: &str = "coordinator.toml";
-/// Directory of the certificates, beside the config file.
+/// Certificate directory, next to the config file.
 pub const TLS: &str = "tls";
-/// Name of the coordinator's private key in it.
+/// File name of the coordinator's private key in the certificate directory.
 pub const NODE_KEY: &str = "node.key";
-/// Name of the policy file that a fleet is founded with, beside the config file.
+/// File name of the initial retention policy, next to the config file.
 const POLICY: &str = "policy.yaml";
 
-/// All that is told a new coordinator.
+/// The config values and credentials of a new coordinator.
 pub struct CoordinatorFiles<'a> {
-    /// Its id.
     pub node_id: u64,
-    /// What people call it.
+    /// Display name.
     pub name: &'a str,
-    /// `data` beside the config file, if absent.
+    /// Defaults to `data` next to the config file.
     pub data_dir: Option<&'a Path>,
     /// `host:port` for gRPC.
     pub listen: &'a str,
     /// `host:port` for `/metrics`.
     pub metrics_listen: Option<&'a str>,
-    /// Whether it joins a fleet that runs.
+    /// Whether the coordinator joins an existing fleet.
     pub join: bool,
-    /// The fleet's id.
     pub fleet: FleetId,
-    /// The fleet's name.
     pub fleet_name: &'a str,
-    /// The public halves of the recovery key.
+    /// The public keys of the recovery key.
     pub recovery: RecoveryPublic,
-    /// Id, name and address of the coordinators it knows at first.
+    /// ID, name and address of each initially known coordinator.
     pub members: Vec<(u64, String, String)>,
-    /// PEM text of the root's certificate.
+    /// Root CA certificate (PEM).
     pub root: &'a str,
-    /// PEM text of its own certificate and all above it.
+    /// The coordinator's certificate chain (PEM).
     pub certificate: &'a str,
-    /// PEM text of its private key; absent when the file is there already.
+    /// The coordinator's private key (PEM), or `None` if the file already exists.
     pub key: Option<&'a str>,
-    /// PEM text of the coordinators' authority and the root.
+    /// Certificates of the coordinators' intermediate CA and the root (PEM).
     pub authority: &'a str,
-    /// PEM text of its private key.
+    /// Private key of the intermediate CA (PEM).
     pub authority_key: &'a str,
-    /// The root's private key, sealed to the recovery key.
+    /// The root's private key, encrypted to the recovery key.
     pub sealed: Option<&'a [u8]>,
-    /// PEM text of the first admin's certificate, on the first coordinator.
+    /// The first admin's certificate (PEM). Set only on the first coordinator.
     pub admin: Option<&'a str>,
-    /// Text of the policy file that the fleet is founded with, on the first coordinator.
+    /// Content of the initial policy file. Set only on the first coordinator.
     pub policy: Option<&'a str>,
-    /// What is the same on every coordinator of the fleet.
+    /// Settings that all coordinators of the fleet share.
     pub settings: &'a Settings,
 }
 
@@ -122,13 +118,11 @@ struct Member<'a> {
 }
 
 impl CoordinatorFiles<'_> {
-    /// Writes them all into `directory`, the config file last.
-    ///
-    /// # Errors
-    /// When one cannot be written, or the config would not be accepted at the start.
+    /// Writes all files into `directory`, with the config file last. Fails if the coordinator would
+    /// reject the config at startup.
     pub fn write(&self, directory: &Path) -> Result<()> {
         let text = self.config()?;
-        // Before anything is promised to anybody: a node that would not start is none.
+        // Validate first, so that no files are written for a node that could not start.
         coordinator::config::Config::parse(&text, directory).map_err(|problems| {
             CliError::new(
                 Code::InvalidConfig,
@@ -198,10 +192,8 @@ impl CoordinatorFiles<'_> {
     }
 }
 
-/// `host:port` that others can connect to, from what a person gave for listening and advertising.
-///
-/// # Errors
-/// When one of them is no address, or listening on every address says nothing to others.
+/// Returns the `host:port` to advertise, given the `--listen` and `--advertise` values. Fails if
+/// either is malformed or other hosts could not connect to the result, such as a wildcard address.
 pub fn advertised(listen: &str, advertise: Option<&str>) -> Result<String> {
     let of = |flag: &str, error: AddressError| CliError::usage(format!("{flag} {error}"));
     split_address(listen).map_err(|error| of("--listen", error))?;
@@ -220,10 +212,7 @@ pub fn advertised(listen: &str, advertise: Option<&str>) -> Result<String> {
     Ok(address.to_owned())
 }
 
-/// For flags that take what somebody is to connect to.
-///
-/// # Errors
-/// When it is no such address.
+/// Value parser for flags that take an address that other hosts connect to.
 pub fn reachable(text: &str) -> std::result::Result<String, AddressError> {
     check_advertised(text).map(|()| text.to_owned())
 }

@@ -1,6 +1,8 @@
-//! `strongroom dev`: a fleet of three coordinator processes and an agent process on loopback, and
-//! the product's story told on them with real kills and real losses. One driver serves the tour
-//! for people and `--once` for programs. For trying out and testing only: it holds every key.
+//! `strongroom dev`: runs a demo fleet of three coordinator processes and one agent on loopback,
+//! and demonstrates backup, failover and disaster recovery by killing processes and deleting data.
+//!
+//! The same driver runs the interactive tour and `--once`. It holds every key, so it is only for
+//! evaluation and testing.
 
 pub mod compare;
 mod configs;
@@ -32,8 +34,8 @@ use crate::error::{CliError, Result};
 use crate::signals;
 use story::Story;
 
-/// For tests that start programs, and those that look whether a lock or a port is free: a new process holds copies
-/// of this one's files until it is that program.
+/// Serializes tests that spawn processes with tests that check for a free lock or port. A forked
+/// child holds copies of this process's file descriptors until it calls `exec`.
 #[cfg(test)]
 static ALONE: tokio::sync::Mutex<()> = tokio::sync::Mutex::const_new(());
 
@@ -70,7 +72,7 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
     let interrupted = signals::interrupted()?;
     let mut story = Story::open(&arguments.data, !arguments.once, context)?;
     let told = tokio::select! {
-        // First: a story that was told to its end and then interrupted has ended well.
+        // Poll the demo first, so that an interrupt after it has finished counts as success.
         biased;
         told = tell(&job, &mut story, &interrupted) => told,
         () = interrupted.cancelled() => Err(CliError::new(
@@ -89,7 +91,7 @@ pub(crate) async fn run(arguments: DevArgs, context: &Context) -> Result<()> {
     story.finish(&job)
 }
 
-/// What is to be done.
+/// The demo mode to run.
 enum Job {
     Once(once::Once),
     Tour,

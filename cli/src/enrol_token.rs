@@ -1,5 +1,6 @@
-//! The text of an enrolment token. As of a join token, the operator's program assembles it: it pins
-//! the root and the recovery key that the operator trusts, whatever a coordinator says.
+//! The text encoding of enrollment tokens. As with join tokens, the CLI assembles the token, so it
+//! pins the root CA and recovery key that the user trusts, regardless of what a coordinator
+//! reports.
 //!
 //! ```text
 //! text    = "strongroom-enroll-" base64url(bytes)       without padding
@@ -20,17 +21,17 @@ use crate::error::{CliError, Result};
 const PREFIX: &str = "strongroom-enroll-";
 const VERSION: u8 = 1;
 const CHECKSUM_DOMAIN: &[u8] = b"strongroom enrolment token text v1\0";
-/// Coordinators named in a token: any one that answers will do.
+/// Maximum number of coordinator addresses in a token. One reachable coordinator is enough.
 const COORDINATORS_MAX: usize = 5;
 
-/// Whom a token is for.
+/// The kind of principal that a token enrolls.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum TokenKind {
     /// The agent of one cluster.
     Agent,
-    /// An operator.
+    /// A user.
     Operator,
-    /// Agents that say their cluster's name and wait for approval.
+    /// Agents that supply their own cluster name and wait for approval.
     Agents,
 }
 
@@ -48,26 +49,21 @@ impl TokenKind {
     }
 }
 
-/// What an agent or operator needs to enrol.
+/// The data that an agent or user needs to enroll.
 pub struct EnrolToken {
-    /// Whom it is for.
     pub kind: TokenKind,
-    /// The fleet.
     pub fleet: FleetId,
     /// SHA-256 of the fleet's root certificate.
     pub root: [u8; 32],
-    /// The fleet's recovery key.
+    /// Fingerprint of the fleet's recovery key.
     pub recovery: KeyFingerprint,
     secret: Zeroizing<[u8; 32]>,
-    /// `host:port` of coordinators to ask.
+    /// `host:port` of the coordinators to contact.
     pub coordinators: Vec<String>,
 }
 
 impl EnrolToken {
-    /// Draws one.
-    ///
-    /// # Errors
-    /// When an address is too long for a token.
+    /// Generates a token with a random secret. Fails if an address is longer than 255 bytes.
     pub fn draw(
         kind: TokenKind,
         fleet: FleetId,
@@ -86,19 +82,19 @@ impl EnrolToken {
         Ok(Self { kind, fleet, root, recovery, secret, coordinators })
     }
 
-    /// The secret, for the fleet that it is of.
+    /// Returns the secret to present to the token's fleet.
     #[must_use]
     pub fn secret(&self) -> &[u8; 32] {
         &self.secret
     }
 
-    /// What the fleet keeps of it.
+    /// Returns the hash that the coordinators store.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         enrol_token_hash(self.fleet, &self.secret)
     }
 
-    /// The text that a person carries to where it is used.
+    /// Encodes the token as text.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         let mut bytes = Zeroizing::new(Vec::with_capacity(2048));
@@ -120,13 +116,10 @@ impl EnrolToken {
         text
     }
 
-    /// Reads the text.
-    ///
-    /// # Errors
-    /// When it is no token, cut short or mistyped, or of a newer program. The text is not repeated:
-    /// it is a secret.
+    /// Parses a token. Fails if it is malformed, truncated, mistyped or from a newer release.
+    /// Errors never include the text, because it is a secret.
     pub fn from_text(text: &str) -> Result<Self> {
-        // People copy the whole command that has it.
+        // Accept a pasted command that contains the token.
         let mut words = text.split_whitespace();
         let encoded = words.find_map(|word| word.strip_prefix(PREFIX)).ok_or_else(|| {
             CliError::usage("not an enrollment token").with_remedy(format!(
@@ -191,7 +184,7 @@ fn checksum(content: &[u8]) -> [u8; 4] {
 mod tests {
     use super::*;
 
-    /// Drawn once; every later version must read it.
+    /// A frozen token that all later versions must parse.
     const FROZEN: &str = "strongroom-enroll-AQEHBwcHBwcHBwcHBwcHBwcHCAgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgGBgYGBgYGBgYGBgYGBgYGBgYGBgYGBgYGBgYGBgYGBgkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJAg0xMC4wLjAuMTo3NDAxEHR3by5leGFtcGxlOjc0MDGtPcng";
 
     fn token(kind: TokenKind) -> EnrolToken {

@@ -1,5 +1,5 @@
-//! Makes enrolment tokens for the operator: draws the secret, pins what the operator trusts, and has
-//! the fleet know its hash.
+//! Issues enrollment tokens: generates the secret, pins the root CA and recovery key that the user
+//! trusts, and registers the token's hash with the coordinators.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -20,48 +20,49 @@ use crate::operator_files::RECOVERY;
 use crate::unit::Server;
 use crate::{key_files, when};
 
-/// What a token is to let somebody become.
+/// Parameters of a new enrollment token.
 #[derive(Debug, Clone, Default)]
 pub struct Wanted {
-    /// A cluster's name.
+    /// Name of the cluster to enroll, or empty.
     pub cluster: String,
-    /// An operator's name.
+    /// Name of the user to enroll, or empty.
     pub operator: String,
-    /// Of the operator.
+    /// The user's role.
     pub role: String,
-    /// Of new clusters.
+    /// Labels for new clusters.
     pub labels: BTreeMap<String, String>,
-    /// What it has becomes void when the token is used.
+    /// Whether using the token revokes the principal's existing certificates.
     pub again: bool,
-    /// How many agents, where neither is named; else 1.
+    /// Number of agents that can use the token if it names neither a cluster nor a user.
+    /// Otherwise 1.
     pub count: u32,
-    /// How long it can be used, in milliseconds.
+    /// Token lifetime in milliseconds.
     pub ttl_ms: u64,
 }
 
-/// A token that was made.
+/// Output for a newly issued token.
 #[derive(Debug, Serialize)]
 pub struct TokenView {
-    /// The secret text.
+    /// The token text, which is a secret.
     pub token: String,
-    /// The cluster, where it names one.
+    /// The cluster name, if the token is for one cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cluster: String,
-    /// Its id.
+    /// The ID of that cluster.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub cluster_id: String,
-    /// The operator, where it names one.
+    /// The user name, if the token is for a user.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub operator: String,
-    /// What to run.
+    /// The command that uses the token.
     pub command: String,
-    /// Until when.
+    /// Expiry time in RFC 3339 format.
     pub expires: String,
-    /// The same.
+    /// Expiry time in Unix milliseconds.
     pub expires_ms: u64,
 }
 
-/// Makes tokens, one after the other.
+/// Issues enrollment tokens for one fleet.
 pub struct Maker {
     client: Arc<FleetClient>,
     root: [u8; 32],
@@ -71,11 +72,11 @@ pub struct Maker {
 }
 
 impl Maker {
-    /// For the operator of the command line. `recovery_key` is the file that says which recovery key
-    /// tokens pin; else the one in the operator's directory.
+    /// Connects as the current user. `recovery_key` is the public key file that tokens pin. It
+    /// defaults to the one in the operator directory.
     ///
     /// # Errors
-    /// `WRONG_KEY` when the fleet has another recovery key than the operator trusts.
+    /// Returns `WRONG_KEY` if the fleet's recovery key differs from the one that the user trusts.
     pub async fn of(context: &Context, recovery_key: Option<&PathBuf>) -> Result<Self> {
         let directory = context.operator_dir()?;
         let operator = Operator::load(&directory)?;
@@ -90,7 +91,7 @@ impl Maker {
             CliError::new(Code::Internal, "the coordinator's status has no fleet ID")
         })?;
         let said = KeyFingerprint::from_slice(&status.recovery_key_fingerprint).map_err(|_| {
-            // It answers from its start on, and knows the fleet a moment later.
+            // A coordinator serves requests shortly before the fleet is initialized.
             CliError::new(Code::Unavailable, "the coordinators are still initializing the fleet")
                 .with_remedy("retry in a few seconds")
         })?;
@@ -117,7 +118,7 @@ impl Maker {
                  this fingerprint, or pass recovery.pub with --recovery-key"
             )),
         }
-        // Those that vote stay; who is only learning may be the next to go.
+        // List voters first, because learners are more likely to be removed.
         let (voters, learners): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.voter);
         let coordinators =
             voters.into_iter().chain(learners).map(|node| node.address.clone()).collect();
@@ -125,10 +126,8 @@ impl Maker {
         Ok(Self { client, root, fleet, recovery: said, coordinators })
     }
 
-    /// Makes one.
-    ///
-    /// # Errors
-    /// What the fleet refuses; `WRONG_FLEET` when its root is not the one that the operator trusts.
+    /// Issues one token. Returns `WRONG_FLEET` if the fleet's root CA is not the one that the user
+    /// trusts.
     pub async fn make(&self, wanted: &Wanted, context: &Context) -> Result<TokenView> {
         let kind = match (wanted.cluster.is_empty(), wanted.operator.is_empty()) {
             (false, _) => TokenKind::Agent,
@@ -188,7 +187,6 @@ impl Maker {
         })
     }
 
-    /// The client that it asks.
     #[must_use]
     pub const fn client(&self) -> &Arc<FleetClient> {
         &self.client
@@ -196,7 +194,8 @@ impl Maker {
 }
 
 impl TokenView {
-    /// The command with the directory that a unit, or a person's program, looks for.
+    /// Returns the command for the default directory of the agent's systemd unit or of the user's
+    /// CLI.
     #[must_use]
     pub fn pasted(&self) -> String {
         match self.operator.is_empty() {
@@ -208,10 +207,7 @@ impl TokenView {
     }
 }
 
-/// Makes void what a cluster's agents or an operator have.
-///
-/// # Errors
-/// What the fleet refuses.
+/// Revokes the certificates of a cluster's agents or of a user.
 pub async fn revoke(client: &FleetClient, cluster: &str, named: &str) -> Result<bool> {
     let request = v1::RevokeRequest {
         write_id: Some(client.next_write_id()),
@@ -227,10 +223,7 @@ pub async fn revoke(client: &FleetClient, cluster: &str, named: &str) -> Result<
     Ok(answer.was_known)
 }
 
-/// Who is enrolled, which tokens are open, and who waits.
-///
-/// # Errors
-/// When the fleet does not answer.
+/// Lists enrolled principals, unused tokens and enrollments that await approval.
 pub async fn list(client: &FleetClient, stale: bool) -> Result<v1::ListEnrolmentsResponse> {
     listing::enrolments(client, stale).await
 }

@@ -1,7 +1,9 @@
-//! Enrols an agent or an operator with a token: trusts only the root and the recovery key that the
-//! token pins, has a key of its own certified, and writes the directory, whole or not at all. The
-//! key is on disk before the token is used, so that a lost answer can be asked for again. Where the
-//! directory is there already, only the certificate and its key are replaced.
+//! Enrolls an agent or a user with a token.
+//!
+//! Trusts only the root CA and recovery key that the token pins, obtains a certificate for a
+//! locally generated key, and writes the directory atomically. The key is saved before the token is
+//! used, so the request can be retried if the response is lost. In an existing directory, only the
+//! certificate and its key are replaced.
 
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -25,69 +27,66 @@ use crate::operator_files::OperatorFiles;
 use crate::staging::Staging;
 use crate::{joining, key_files, operator, private_file};
 
-/// Name of an agent's config file.
+/// File name of the agent's config.
 pub const CONFIG: &str = "agent.toml";
-/// Where a new agent keeps its keys, beside its config.
+/// Directory for a new agent's keys, next to its config.
 pub const STATE: &str = "state";
-/// Where the key waits for its certificate, in the staging directory.
+/// File in the staging directory that holds the key until its certificate is issued.
 const KEY: &str = ".enrol.key";
 const KEK_FILE: &str = "kek.key";
 const SIGNING_FILE: &str = "signing.key";
-/// Between two questions whether somebody has approved.
+/// Interval between checks for approval.
 const ASK_AGAIN: Duration = Duration::from_secs(3);
 
-/// What a person says of an agent that enrols; the rest is in the token.
+/// Agent enrollment options that are not part of the token.
 #[derive(Debug, Default)]
 pub struct NewAgent {
-    /// The cluster's name, where the token does not say it.
+    /// The cluster name, if the token does not specify one.
     pub name: Option<String>,
-    /// UID of its `kube-system` namespace.
+    /// UID of the cluster's `kube-system` namespace.
     pub kube_system_uid: Option<String>,
-    /// A directory with the cluster's `kek.key` and `signing.key`, where it has them already.
+    /// Directory with the cluster's existing `kek.key` and `signing.key`, if any.
     pub keys: Option<PathBuf>,
-    /// Where it serves metrics.
+    /// Listen address for metrics.
     pub metrics_listen: Option<SocketAddr>,
     /// How long to wait for approval.
     pub wait: Duration,
 }
 
-/// What became of it.
+/// The result of enrolling an agent.
 #[derive(Debug, Serialize)]
 pub struct EnrolledAgent {
-    /// The cluster's name.
+    /// The cluster name.
     pub cluster: String,
-    /// Its id.
     pub cluster_id: String,
-    /// The fleet's name.
+    /// The fleet name.
     pub fleet: String,
-    /// Its config file.
+    /// Path of the agent's config file.
     pub config: PathBuf,
-    /// The fingerprint of the key that signs its backups.
+    /// Fingerprint of the key that signs the agent's backups.
     pub signing_key_fingerprint: String,
-    /// Whether it was there before, and only its certificate is new.
+    /// Whether this was a re-enrollment, which replaces only the certificate.
     pub again: bool,
 }
 
-/// What became of an operator.
+/// The result of enrolling a user.
 #[derive(Debug, Serialize)]
 pub struct EnrolledOperator {
-    /// Its name.
     pub name: String,
-    /// What it may do.
     pub role: String,
-    /// The fleet's name.
+    /// The fleet name.
     pub fleet: String,
-    /// The directory of `operator.toml`.
+    /// The directory that contains `operator.toml`.
     pub operator_dir: PathBuf,
-    /// Whether it was there before, and only its certificate is new.
+    /// Whether this was a re-enrollment, which replaces only the certificate.
     pub again: bool,
 }
 
-/// Enrols an agent into `directory`. `note` hears that it waits for approval.
+/// Enrolls an agent into `directory`. Calls `note` if it has to wait for approval.
 ///
 /// # Errors
-/// What the fleet refuses; `UNAUTHENTICATED` when whoever answers is not what the token pins;
-/// `ALREADY_EXISTS` when something else is there; `UNAVAILABLE` when nobody approved in time.
+/// Returns `UNAUTHENTICATED` if the server does not match the token's pins, `ALREADY_EXISTS` if the
+/// directory has other content, and `UNAVAILABLE` if approval times out.
 pub async fn agent(
     token: &EnrolToken,
     new: &NewAgent,
@@ -110,7 +109,7 @@ pub async fn agent(
         return Err(wrong("a certificate for a different identity"));
     };
     let cluster = *cluster;
-    // What an interrupted run wrote of an answer before this one.
+    // Remove files that an interrupted run wrote from an earlier response.
     staging.clear_but(&[KEY, STATE])?;
     let tls = staging.path().join("tls");
     private_file::make_directory(&tls)?;
@@ -126,7 +125,7 @@ pub async fn agent(
         certificate: tls.join("agent.pem"),
         key: tls.join("agent.key"),
     };
-    // Also finds out a certificate of another key.
+    // Loading also detects a certificate that does not match the key.
     files.load()?;
     staging.finish()?;
     Ok(enrolled_agent(answer, cluster, config, signing, false))
@@ -149,7 +148,7 @@ fn enrolled_agent(
     }
 }
 
-/// What of an agent's config an enrolment needs to know; its sources may still be missing.
+/// The part of the agent config that re-enrollment needs. The sources may not be configured yet.
 #[derive(Deserialize)]
 struct AgentFile {
     cluster: String,
@@ -199,10 +198,7 @@ async fn agent_again(token: &EnrolToken, config: &Path, env: &Env) -> Result<Enr
     Ok(enrolled_agent(answer, cluster, config.to_owned(), signing, true))
 }
 
-/// Enrols an operator into `directory`.
-///
-/// # Errors
-/// As [`agent()`].
+/// Enrolls a user into `directory`. Returns the same errors as [`agent()`].
 pub async fn operator(token: &EnrolToken, directory: &Path, env: &Env) -> Result<EnrolledOperator> {
     Staging::recover(directory, operator::FILE)?;
     let new = NewAgent::default();
@@ -245,8 +241,8 @@ pub async fn operator(token: &EnrolToken, directory: &Path, env: &Env) -> Result
     })
 }
 
-/// A directory of another fleet is not to be turned into one of this. By its name: the root may be
-/// another one since, and whoever uses a token trusts the one that it pins.
+/// Rejects a directory that belongs to another fleet. Compares fleet IDs, because the root CA may
+/// have been rotated and the token's pin takes precedence.
 fn require_fleet(token: &EnrolToken, files: &TlsFiles) -> Result<()> {
     let path = &files.certificate;
     let chain = InputLimit::PEM.read(path).map_err(|error| CliError::io("read", path, &error))?;
@@ -275,12 +271,13 @@ fn signing_key(state: &Path) -> Result<SigningPublicKey> {
     Ok(key_files::signing(&state.join(SIGNING_FILE))?.public())
 }
 
-/// The cluster's KEK and signing key: those of an interrupted run, those at hand, or new ones.
+/// Sets up the cluster's KEK and signing key. Reuses those of an interrupted run, copies the
+/// supplied ones, or generates new ones.
 fn cluster_keys(state: &Path, new: &NewAgent, env: &Env) -> Result<SigningPublicKey> {
     if state.join(SIGNING_FILE).exists() {
         return signing_key(state);
     }
-    // A KEK alone was never used.
+    // A KEK without a signing key has never been used, so it can be discarded.
     if state.exists() {
         std::fs::remove_dir_all(state).map_err(|error| CliError::io("clear", state, &error))?;
     }
@@ -298,7 +295,7 @@ fn cluster_keys(state: &Path, new: &NewAgent, env: &Env) -> Result<SigningPublic
     Ok(public)
 }
 
-/// One who asks to be let in.
+/// The inputs of an enrollment request.
 struct Asking<'a> {
     token: &'a EnrolToken,
     key: &'a PrivateKey,
@@ -384,7 +381,7 @@ struct Certified {
     party: Party,
 }
 
-/// Looks at everything in the answer before any of it is believed.
+/// Validates the response against the token before any of it is trusted.
 fn check(token: &EnrolToken, answer: &v1::EnrolResponse) -> Result<Certified> {
     let chain = certificates_of(answer.certificate_pem.as_bytes())?;
     let identity = Identity::from_certificate(&chain[0])?;
@@ -404,7 +401,8 @@ fn check(token: &EnrolToken, answer: &v1::EnrolResponse) -> Result<Certified> {
         hpke: half(&answer.recovery_hpke)?,
         signing: half(&answer.recovery_signing)?,
     };
-    // Whoever holds the fleet's recovery key opens everything: a coordinator must not slip in one.
+    // The recovery key decrypts every backup, so a coordinator must not be able to substitute its
+    // own.
     if recovery.fingerprint() != token.recovery {
         return Err(wrong("a recovery key that does not match the token"));
     }
@@ -433,7 +431,7 @@ struct Tls {
     key: &'static str,
 }
 
-/// Ready to run but for what is to be backed up.
+/// Renders an agent config that is complete except for its sources.
 fn agent_config(answer: &v1::EnrolResponse, metrics: Option<SocketAddr>) -> Result<String> {
     let config = Config {
         cluster: &answer.name,
@@ -473,7 +471,8 @@ fn agent_config(answer: &v1::EnrolResponse, metrics: Option<SocketAddr>) -> Resu
 mod tests {
     use super::*;
 
-    /// Only here words of a coordinator come into `agent.toml`, where a source may name a program.
+    /// This is the only place where coordinator-supplied strings enter `agent.toml`, in which a
+    /// source can run a program.
     #[test]
     fn enroll_lets_no_word_of_a_coordinator_become_a_source() {
         let source = "\n[[sources]]\nkind = 'command'\ncommand = ['true']\n#";

@@ -1,6 +1,5 @@
-//! The environment's variables that begin with `STRONGROOM_`: those of the command line, and a
-//! coordinator's config. A server refuses the ones that nobody knows: a mistyped setting must not
-//! be as good as none.
+//! Reads the `STRONGROOM_*` environment variables, which set CLI options and coordinator config
+//! keys. Servers reject unknown variables, so that a mistyped setting is not silently ignored.
 
 use std::collections::BTreeSet;
 
@@ -13,10 +12,10 @@ use crate::error::{CliError, Result};
 
 const OURS: &str = "STRONGROOM_";
 
-/// The variables that set a coordinator's config.
+/// Returns the variables that set coordinator config keys.
 ///
 /// # Errors
-/// `INVALID_CONFIG` when one that begins with `STRONGROOM_` is not known; its value is not told.
+/// Returns `INVALID_CONFIG` for an unknown `STRONGROOM_*` variable. The error omits its value.
 pub fn settings() -> Result<Vec<(String, String)>> {
     let text = |value: std::ffi::OsString| value.into_string().ok();
     let all = std::env::vars_os().filter_map(|(name, value)| Some((text(name)?, text(value)?)));
@@ -45,7 +44,7 @@ fn chosen(variables: impl IntoIterator<Item = (String, String)>) -> Result<Vec<(
     Ok(settings)
 }
 
-/// Variables that stand for arguments, of any verb.
+/// Returns the names of all variables that set a command-line option.
 fn known() -> BTreeSet<String> {
     let mut known = BTreeSet::new();
     let mut commands = vec![Cli::command()];

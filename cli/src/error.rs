@@ -1,5 +1,5 @@
-//! The one error a person sees: a stable code, a sentence, and what to do. Everything below has
-//! its own error type; here they become text and an exit code, and nowhere else.
+//! The CLI's user-facing error: a stable code, a message and a remedy. Errors from other crates are
+//! converted to text and an exit code only here.
 
 use std::fmt;
 use std::io;
@@ -17,12 +17,12 @@ use serde_json::json;
 
 use crate::args::Format;
 
-/// Result of a verb.
+/// The result of a command.
 pub type Result<T> = std::result::Result<T, CliError>;
 
 const SCRUB: &str = "run `strongroom node scrub` to find damaged copies and repair them from the other coordinators";
 
-/// What ends a verb before its end.
+/// An error that ends a command.
 #[derive(Debug)]
 pub struct CliError {
     code: Code,
@@ -32,17 +32,16 @@ pub struct CliError {
 }
 
 impl CliError {
-    /// An error of this code with a sentence.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), remedy: None, silent: false }
     }
 
-    /// An argument that makes no sense.
+    /// Creates an `INVALID_ARGUMENT` error.
     pub fn usage(message: impl Into<String>) -> Self {
         Self::new(Code::InvalidArgument, message)
     }
 
-    /// A file or directory of this machine that could not be used.
+    /// Creates an error for a failed local file operation.
     pub fn io(doing: &str, path: &Path, error: &io::Error) -> Self {
         Self::new(
             input_file::error_code(error),
@@ -50,20 +49,21 @@ impl CliError {
         )
     }
 
-    /// Whoever read our output has gone, as `head` does: an end, not a failure.
+    /// Signals that standard output was closed, for example by `head`. The process exits silently
+    /// and successfully.
     #[must_use]
     pub fn reader_gone() -> Self {
         Self { silent: true, ..Self::new(Code::LocalIo, "standard output was closed") }
     }
 
-    /// The same error with this advice instead of the code's usual one.
+    /// Replaces the code's default remedy.
     #[must_use]
     pub fn with_remedy(mut self, remedy: impl Into<String>) -> Self {
         self.remedy = Some(remedy.into());
         self
     }
 
-    /// The same error with more advice after what it has.
+    /// Appends to the current or default remedy.
     #[must_use]
     pub fn and_remedy(mut self, more: &str) -> Self {
         let first = self.remedy.take().or_else(|| usual_remedy(self.code).map(str::to_owned));
@@ -74,19 +74,20 @@ impl CliError {
         self
     }
 
-    /// The same error with words in front that say during what it happened.
+    /// Prefixes the message with the operation that failed.
     #[must_use]
     pub fn during(mut self, what: &str) -> Self {
         self.message = format!("{what}: {}", self.message);
         self
     }
 
-    /// The same error with advice for damage that was found among what the coordinators hold. No other
-    /// file is mended by them.
+    /// Adjusts an error about data on the coordinators. Only that data can be repaired by
+    /// `node scrub`.
     fn found_in_fleet(mut self) -> Self {
         match self.code {
             Code::Damaged | Code::DigestMismatch => self.with_remedy(SCRUB),
-            // Coordinators tell programs, which have no line for it, what the usual advice says.
+            // Coordinators put the remedy in the message for API clients. Strip it, because the CLI
+            // prints it separately.
             Code::ClusterNotFound | Code::PointNotFound => {
                 let lists = [" `strongroom cluster list`", " `strongroom backup list`"];
                 if let Some(at) = lists.iter().find_map(|list| self.message.find(list))
@@ -107,14 +108,14 @@ impl CliError {
         Self::new(error.code(), error.message())
     }
 
-    /// The same error where it turns out that the damage is in a file of this machine.
+    /// Replaces the `node scrub` remedy when the damage is in a local file.
     pub(crate) fn found_in_file(mut self) -> Self {
         let instead = "use another copy of the file, or an older one";
         self.remedy = self.remedy.map(|remedy| remedy.replace(SCRUB, instead));
         self
     }
 
-    /// The same error with the key that was probably meant, where it says that a config has an unknown one.
+    /// Suggests the closest valid key if the message reports an unknown config key.
     pub(crate) fn with_key_meant(self) -> Self {
         let Some((_, said)) = self.message.split_once("unknown field ") else { return self };
         let mut quoted = said.split('`').skip(1).step_by(2);
@@ -125,32 +126,32 @@ impl CliError {
         }
     }
 
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         self.code
     }
 
-    /// The sentence, without code and advice.
+    /// Returns the message without the code and remedy.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
     }
 
-    /// What the process ends with.
+    /// Returns the process exit code.
     #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         if self.silent { ExitCode::SUCCESS } else { ExitCode::from(self.code.exit_code()) }
     }
 
-    /// The text for standard error; `None` when there is nobody to tell.
+    /// Renders the error for standard error. Returns `None` for a silent error.
     #[must_use]
     pub fn render(&self, format: Format) -> Option<String> {
         if self.silent {
             return None;
         }
         let remedy = self.remedy.as_deref().or_else(|| match self.code {
-            // What the system refused is no bug of ours.
+            // An OS error is not a bug in strongroom.
             Code::Internal if self.message.contains("(os error ") => Some(
                 "check free disk space, the open file limit and file permissions, then try again",
             ),
@@ -166,7 +167,7 @@ impl CliError {
         });
         let shown = match format {
             Format::Table | Format::Wide => match remedy {
-                // A whole page of help needs no label.
+                // A full help page is printed without the `help:` label.
                 Some(remedy) if remedy.starts_with('\n') => {
                     format!("error[{}]: {}\n{remedy}", self.code, plain(&self.message))
                 }
@@ -184,7 +185,7 @@ impl CliError {
                 return Some(plain_json(&format!("{}\n", json!({ "error": error }))));
             }
         };
-        // Advice may have lines of its own, as a usage has; the sentence may not.
+        // The remedy may span several lines, as usage text does. The message may not.
         Some(plain_lines(&shown))
     }
 }
@@ -207,7 +208,7 @@ impl From<PointError> for CliError {
     fn from(error: PointError) -> Self {
         let said = Self::new(error.code(), chain(&error));
         match error {
-            // Files of this machine.
+            // These errors concern local files.
             PointError::Heads(_) => said,
             PointError::Store(error) if matches!(*error, StoreError::Export(_)) => said,
             _ => said.found_in_fleet(),
@@ -221,7 +222,8 @@ impl From<StoreError> for CliError {
     }
 }
 
-/// The errors of the packages below, each with its code and its causes in one sentence.
+/// Implements `From` for other crates' errors, keeping the code and joining the causes into one
+/// message.
 macro_rules! from_errors {
     ($($error:ty),* $(,)?) => {
         $(impl From<$error> for CliError {
@@ -269,7 +271,7 @@ impl From<RestoreError> for CliError {
     }
 }
 
-/// An error's sentence with its causes, each said once.
+/// Joins an error's message with those of its causes, skipping duplicates.
 fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -284,8 +286,8 @@ fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Advice for codes whose sentences come from far away and cannot know what the person can do
-/// here. All others carry it in the sentence.
+/// Returns the default remedy for codes whose messages originate in lower layers, which cannot know
+/// the user's options. Other errors include the remedy in the message.
 const fn usual_remedy(code: Code) -> Option<&'static str> {
     let is_told = matches!(
         code,
@@ -373,7 +375,7 @@ mod tests {
             (agent::export::ExportError::Exists { path: path() }.into(), shown),
             (agent::home::HomeError::KeyMissing { path: path() }.into(), shown),
             (CliError::io("read", &path(), &gone()), shown),
-            // A sentence that somebody else made, and an argument of ours.
+            // An arbitrary message that was not escaped beforehand.
             (CliError::usage("a\u{1b}[2Jb\u{9b}1m\nerror[NONE]: c"), shown),
         ] {
             let error: CliError = error;

@@ -1,5 +1,5 @@
-//! What a file is, told by its beginning: for whoever gave one in the place of another. Nothing of what it
-//! holds is repeated.
+//! Detects a file's kind from its first bytes, to explain errors when the user passes the wrong
+//! file. The file's content is never printed.
 
 use std::fs::File;
 use std::io::Read;
@@ -8,14 +8,13 @@ use std::path::Path;
 use proto_types::{LEAD_MAGIC, file_text};
 use zeroize::Zeroizing;
 
-/// What is looked at.
+/// Number of leading bytes to inspect.
 const HEAD_BYTES: usize = bundle::MAX_KEY_FILE_BYTES;
-/// The first entry of an export.
+/// Name of the first entry in an export.
 const POINT: &[u8] = b"point.json\0";
-/// That of a snapshot: ours, Vault's or Consul's.
+/// Name of the first entry in a coordinator, Vault or Consul snapshot.
 const META: &[u8] = b"meta.json\0";
 
-/// A kind of file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FileKind {
     Kek,
@@ -36,12 +35,12 @@ pub(crate) enum FileKind {
     ClusterList,
     Kubeconfig,
     Pem,
-    /// None of the others, and nothing that is left of one of our keys.
+    /// Any other text that does not look like a fragment of a strongroom key.
     Text,
 }
 
 impl FileKind {
-    /// What people call it, and where they find one.
+    /// Returns a description of the kind and a hint where to find such a file.
     pub(crate) const fn words(self) -> (&'static str, &'static str) {
         match self {
             Self::Kek => ("a cluster key", "kek.key from the state_dir of the cluster's agent"),
@@ -79,7 +78,7 @@ impl FileKind {
         }
     }
 
-    /// Whether it is a key, or a part of one.
+    /// Returns `true` for keys and key shares.
     pub(crate) const fn is_key(self) -> bool {
         matches!(
             self,
@@ -88,8 +87,9 @@ impl FileKind {
     }
 }
 
-/// All that a file looks like: people keep several keys in one. Nothing where it may be any that is damaged, and
-/// of a pipe, which has been read.
+/// Returns every kind that the file matches, since one file can hold several keys. The result is
+/// empty if it could be a damaged file of any kind, and for pipes, which have already been
+/// consumed.
 pub(crate) fn of(path: &Path) -> Vec<FileKind> {
     let open = || path.is_file().then(|| File::open(path).ok()).flatten();
     let Some(head) = open().map(head_of) else { return Vec::new() };
@@ -112,14 +112,14 @@ pub(crate) fn of(path: &Path) -> Vec<FileKind> {
 }
 
 fn head_of(from: impl Read) -> Zeroizing<Vec<u8>> {
-    // Reserved at once, so that no reallocation leaves a copy of a key behind.
+    // Preallocate, so that no reallocation leaves a copy of a key in memory.
     let mut head = Zeroizing::new(Vec::with_capacity(HEAD_BYTES + 1));
-    // What came before an error tells enough.
+    // The bytes read before an error are enough.
     let _ = from.take(HEAD_BYTES as u64).read_to_end(&mut head);
     head
 }
 
-/// How lines begin that a kind of text has, all of them.
+/// Line prefixes that identify each kind of text file. All prefixes of an entry must be present.
 const SIGNS: [(FileKind, &[&str]); 17] = [
     (FileKind::Kek, &["strongroom-store-secret-v"]),
     (FileKind::SigningKey, &["strongroom-signing-key-v"]),

@@ -1,19 +1,16 @@
-//! All kinds of findings, whoever tells them: the one place that knows every table. `strongroom explain` and
-//! `docs/findings.md` are made of it.
+//! The combined catalog of coordinator and agent finding kinds. It is the source for
+//! `strongroom explain` and `docs/findings.md`.
 
 use proto_types::FindingKind;
 
-/// Who tells a finding, and where to look there.
+/// The component that reports a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Teller {
-    /// A coordinator.
     Coordinator,
-    /// The agent of a cluster.
     Agent,
 }
 
 impl Teller {
-    /// The word for it.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -22,7 +19,7 @@ impl Teller {
         }
     }
 
-    /// The commands that show its log, as `deploy` installs it.
+    /// Returns the commands that show the component's log in a standard `deploy` installation.
     #[must_use]
     pub const fn logs(self) -> &'static [&'static str] {
         match self {
@@ -34,7 +31,8 @@ impl Teller {
         }
     }
 
-    /// Its own directory, as `deploy` installs it, and the key of its config that says so.
+    /// Returns the config key of the component's directory and its path in a standard `deploy`
+    /// installation.
     #[must_use]
     pub const fn directory(self) -> (&'static str, &'static str) {
         match self {
@@ -44,7 +42,7 @@ impl Teller {
     }
 }
 
-/// All kinds, each table with the most pressing first.
+/// Returns all finding kinds. Each table lists the most urgent first.
 pub fn all() -> impl Iterator<Item = (Teller, &'static FindingKind)> {
     let coordinators = coordinator::finding_kinds::ALL.iter();
     let agents = agent::findings::tables().flatten();
@@ -53,7 +51,7 @@ pub fn all() -> impl Iterator<Item = (Teller, &'static FindingKind)> {
         .chain(agents.map(|kind| (Teller::Agent, kind)))
 }
 
-/// How bad a finding of this kind is, with all cases.
+/// Describes a kind's severity, including the conditions under which it differs.
 #[must_use]
 pub fn severities(kind: &FindingKind) -> String {
     let others = kind.otherwise.iter();
@@ -61,7 +59,7 @@ pub fn severities(kind: &FindingKind) -> String {
     kind.severity.as_str().to_owned() + &others.collect::<String>()
 }
 
-/// The first sentence of a meaning.
+/// Returns the first sentence of a finding's description.
 #[must_use]
 pub fn first_sentence(meaning: &str) -> &str {
     meaning.find(". ").map_or(meaning, |end| &meaning[..=end])

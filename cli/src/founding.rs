@@ -1,6 +1,6 @@
-//! Founds a fleet: what it is (its id, its certificate authority, whose root is sealed to the
-//! recovery key), and the files of its first coordinator and first operator. The first part may
-//! also come from a snapshot.
+//! Initializes a fleet. Creates its identity (ID and CA, with the root key encrypted to the
+//! recovery key) or loads it from a snapshot, then writes the files of the first coordinator and
+//! the first admin.
 
 use std::path::{Path, PathBuf};
 
@@ -18,30 +18,27 @@ use crate::error::{CliError, Result};
 use crate::operator_files::OperatorFiles;
 use crate::staging::Staging;
 
-/// Directory of the first operator's files, beside the coordinator's config.
+/// Directory for the first admin's files, next to the coordinator's config.
 pub const OPERATOR: &str = "operator";
 
-/// What makes a fleet itself. The root's private key is in memory only, to sign an intermediate.
+/// A fleet's identity and root CA. The plaintext root key exists only in memory, to sign an
+/// intermediate CA.
 pub struct FleetSeed {
-    /// Its id.
     pub id: FleetId,
-    /// What people call it.
+    /// Display name.
     pub name: String,
-    /// The public halves of its recovery key.
+    /// The public keys of the recovery key.
     pub recovery: RecoveryPublic,
-    /// Its root authority.
+    /// The root CA.
     root: Root,
-    /// The root's private key, sealed to the recovery key.
+    /// The root's private key, encrypted to the recovery key.
     sealed: Vec<u8>,
-    /// The authorities before it; none of a new fleet.
+    /// Previous root CAs. Empty for a new fleet.
     former: Vec<FormerRoot>,
 }
 
 impl FleetSeed {
-    /// A new fleet: draws its id and its authority.
-    ///
-    /// # Errors
-    /// When the recovery key cannot be sealed to.
+    /// Generates the ID and root CA of a new fleet.
     pub fn draw(name: &str, recovery: RecoveryPublic, env: &Env) -> Result<Self> {
         let id = FleetId::random(&*env.random);
         let root = Root::create(id, 0, env.clock.now(), &*env.random)?;
@@ -51,11 +48,11 @@ impl FleetSeed {
         Ok(Self { id, name: name.to_owned(), recovery, root, sealed, former: Vec::new() })
     }
 
-    /// A fleet whose authority is known from its state, as a snapshot holds it: the root's
-    /// certificate (DER) and its private key, sealed to the recovery key at hand, and those before it.
+    /// Rebuilds a fleet's identity from a snapshot's root certificate (DER), encrypted root key and
+    /// previous roots.
     ///
     /// # Errors
-    /// When the key does not open, or is not that of the certificate.
+    /// Fails if `recovery` cannot decrypt the key, or the key does not match the certificate.
     pub fn reopen(
         id: FleetId,
         name: &str,
@@ -72,10 +69,11 @@ impl FleetSeed {
         Ok(Self { id, name: name.to_owned(), recovery, root, sealed, former })
     }
 
-    /// What certifies the first ones, and the PEM text of the roots that they trust.
+    /// Returns the intermediate CA that issues the first certificates, and the trusted roots as
+    /// PEM.
     fn authority(&self, env: &Env) -> Result<(Intermediate, String)> {
         let number = u32::try_from(self.former.len()).unwrap_or(u32::MAX);
-        // Those who have not moved on from the authority before know its root only.
+        // Clients that have not switched from a previous CA trust only that CA's root.
         let newest_first = || self.former.iter().rev();
         let above = newest_first().flat_map(|row| [row.link.clone(), row.certificate.clone()]);
         let above = std::iter::once(self.root.certificate().to_vec()).chain(above);
@@ -88,10 +86,8 @@ impl FleetSeed {
         Ok((intermediate, roots.map(certificate_pem).collect()))
     }
 
-    /// Lets somebody look at the fleet as it may run somewhere, with a certificate that is kept nowhere.
-    ///
-    /// # Errors
-    /// When it cannot be made.
+    /// Issues a temporary, in-memory viewer certificate for checking whether the fleet is still
+    /// running.
     pub fn visitor(&self, env: &Env) -> Result<ClientTls> {
         let (intermediate, root) = self.authority(env)?;
         let party = Party::Operator { name: "fleet-init".to_owned(), role: Role::Viewer };
@@ -104,34 +100,31 @@ impl FleetSeed {
     }
 }
 
-/// The first coordinator of a fleet, as a person describes it.
+/// User-supplied options for a fleet's first coordinator.
 #[derive(Debug)]
 pub struct FirstNode {
-    /// Its id: 1 of a new fleet.
+    /// Node ID. It is 1 in a new fleet.
     pub id: u64,
-    /// What people call it.
+    /// Display name.
     pub name: String,
     /// `host:port` for gRPC.
     pub listen: String,
-    /// `host:port` as others reach it.
+    /// Advertised `host:port`.
     pub address: String,
     /// `host:port` for `/metrics`.
     pub metrics_listen: Option<String>,
-    /// Where it keeps everything; beside its config if absent.
+    /// Data directory. Defaults to a directory next to the config.
     pub data_dir: Option<PathBuf>,
-    /// Name of the first operator, whose role is admin.
+    /// Name of the first user, who has the admin role.
     pub operator: String,
-    /// What was the same on every coordinator of the fleet before it was lost.
+    /// The shared coordinator settings of the fleet that is being restored.
     pub settings: Settings,
-    /// Text of the policy file that counts from the beginning.
+    /// Content of the initial retention policy file.
     pub policy: Option<String>,
 }
 
-/// Writes the directory of a fleet's first coordinator, with its first operator's in it: whole or
-/// not at all.
-///
-/// # Errors
-/// `ALREADY_EXISTS` when something is there; otherwise when a file cannot be made.
+/// Atomically writes the directory of a fleet's first coordinator, including the first admin's
+/// files. Returns `ALREADY_EXISTS` if the directory has other content.
 pub fn found(seed: &FleetSeed, node: &FirstNode, directory: &Path, env: &Env) -> Result<()> {
     let staging = Staging::begin(directory, CONFIG)?;
     let (now, random) = (env.clock.now(), &*env.random);

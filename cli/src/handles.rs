@@ -1,12 +1,13 @@
-//! How many files a server may have open: as many as it was given, and not the 1024 that shells and services begin
-//! with for the sake of old programs.
+//! Raises a server's open file limit (`RLIMIT_NOFILE`) above the legacy default of 1024.
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
-/// Programs that a kubeconfig names inherit the limit, and some close each file that there may be.
+/// Upper bound for the limit. Kubeconfig exec plugins inherit it, and some close every possible
+/// file descriptor.
 const MOST: u64 = 1 << 20;
 
-/// Raises the soft limit to the hard one; gives what it is then.
+/// Raises the soft limit to the hard limit, within the upper bound, and returns the resulting
+/// limit.
 pub fn raise() -> u64 {
     let Rlimit { current, maximum } = getrlimit(Resource::Nofile);
     let (now, most) = (current.unwrap_or(u64::MAX), maximum.unwrap_or(u64::MAX).min(MOST));

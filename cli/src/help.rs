@@ -31,7 +31,8 @@ pub(crate) fn render(error: &clap::Error) -> String {
     error.render().to_string().replace(NO_BREAK_SPACE, " ")
 }
 
-/// If a wrapped command is pasted into a shell, its first line runs alone.
+/// Prevents wrapping of examples. If a wrapped command is pasted into a shell, its first line runs
+/// alone.
 fn keep_examples_unwrapped(command: Command) -> Command {
     let command = command.mut_subcommands(keep_examples_unwrapped);
     let Some(text) = command.get_after_help().map(ToString::to_string) else { return command };

@@ -1,6 +1,6 @@
-//! The text of a join token. The operator's program assembles it, so that what it pins is what the
-//! operator trusts and not what a coordinator says; the secret in it is drawn here and known to
-//! the fleet by its hash only.
+//! The text encoding of coordinator join tokens. The CLI assembles the token, so it pins the root
+//! CA that the user trusts instead of one that a coordinator reports. The secret is generated here,
+//! and the coordinators store only its hash.
 //!
 //! ```text
 //! text    = "strongroom-join-" base64url(bytes)         without padding
@@ -19,25 +19,21 @@ use crate::error::{CliError, Result};
 const PREFIX: &str = "strongroom-join-";
 const VERSION: u8 = 1;
 const CHECKSUM_DOMAIN: &[u8] = b"strongroom join token text v1\0";
-/// Coordinators named in a token: any one that answers will do.
+/// Maximum number of coordinator addresses in a token. One reachable coordinator is enough.
 const COORDINATORS_MAX: usize = 5;
 
-/// What a coordinator needs to join.
+/// The data that a coordinator needs to join a fleet.
 pub struct JoinToken {
-    /// The fleet.
     pub fleet: FleetId,
     /// SHA-256 of the fleet's root certificate.
     pub root: [u8; 32],
     secret: Zeroizing<[u8; 32]>,
-    /// `host:port` of coordinators to ask.
+    /// `host:port` of the coordinators to contact.
     pub coordinators: Vec<String>,
 }
 
 impl JoinToken {
-    /// Draws one.
-    ///
-    /// # Errors
-    /// When an address is too long for a token.
+    /// Generates a token with a random secret. Fails if an address is longer than 255 bytes.
     pub fn draw(
         fleet: FleetId,
         root: [u8; 32],
@@ -53,19 +49,19 @@ impl JoinToken {
         Ok(Self { fleet, root, secret, coordinators })
     }
 
-    /// The secret, for the fleet that it is of.
+    /// Returns the secret to present to the token's fleet.
     #[must_use]
     pub fn secret(&self) -> &[u8; 32] {
         &self.secret
     }
 
-    /// What the fleet keeps of it.
+    /// Returns the hash that the coordinators store.
     #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         join_token_hash(self.fleet, &self.secret)
     }
 
-    /// The text that a person carries to the new host.
+    /// Encodes the token as text.
     #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         let mut bytes = Zeroizing::new(Vec::with_capacity(2048));
@@ -86,13 +82,10 @@ impl JoinToken {
         text
     }
 
-    /// Reads the text.
-    ///
-    /// # Errors
-    /// When it is no token, cut short or mistyped, or of a newer program. The text is not repeated:
-    /// it is a secret.
+    /// Parses a token. Fails if it is malformed, truncated, mistyped or from a newer release.
+    /// Errors never include the text, because it is a secret.
     pub fn from_text(text: &str) -> Result<Self> {
-        // People copy the whole command that has it.
+        // Accept a pasted command that contains the token.
         let mut words = text.split_whitespace();
         let encoded = words.find_map(|word| word.strip_prefix(PREFIX)).ok_or_else(|| {
             CliError::usage("not a join token").with_remedy(format!(
@@ -157,7 +150,7 @@ fn checksum(content: &[u8]) -> [u8; 4] {
 mod tests {
     use super::*;
 
-    /// Drawn once; every later version must read it.
+    /// A frozen token that all later versions must parse.
     const FROZEN: &str = "strongroom-join-AQcHBwcHBwcHBwcHBwcHBwcICAgICAgICAgICAgICAgICAgICAgICAgICAgICAgICAkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJCQkJAg0xMC4wLjAuMTo3NDAxEHR3by5leGFtcGxlOjc0MDGxkiTv";
 
     fn token() -> JoinToken {
@@ -192,8 +185,8 @@ mod tests {
         assert!(JoinToken::from_text(&format!("{FROZEN}AAAA")).is_err());
     }
 
-    /// Behind the checksum, which anybody can make: a token of nobody's making is refused, or is one
-    /// that is written to the same text. The same changes every time.
+    /// Anyone can compute the checksum, so this fuzzes the parser behind it with deterministic
+    /// mutations. Each token must either be rejected or encode back to the same text.
     #[test]
     fn fuzz_join_tokens_with_checksums_of_their_own() {
         let encoded = FROZEN.strip_prefix(PREFIX).unwrap();

@@ -1,6 +1,7 @@
-//! Joins a fleet with a one-time token: trusts only the root that the token pins, has a key of its
-//! own certified, and writes the coordinator's directory. The key is on disk before the token is
-//! used, so that a lost answer can be asked for again.
+//! Joins a coordinator to a fleet with a one-time token. Trusts only the root CA that the token
+//! pins, obtains a certificate for a locally generated key, and writes the coordinator's directory.
+//! The key is saved before the token is used, so the request can be retried if the response is
+//! lost.
 
 use std::path::{Path, PathBuf};
 
@@ -22,39 +23,37 @@ use crate::join_token::JoinToken;
 use crate::private_file;
 use crate::staging::Staging;
 
-/// What a person says of a coordinator that joins; the rest is in the token.
+/// Join options that are not part of the token.
 #[derive(Debug)]
 pub struct Newcomer {
     /// `host:port` for gRPC.
     pub listen: String,
-    /// `host:port` as others reach it, to be compared with the token's.
+    /// Advertised `host:port`, which is checked against the address that the token was issued for.
     pub address: Option<String>,
     /// `host:port` for `/metrics`.
     pub metrics_listen: Option<String>,
-    /// Where it keeps everything; beside its config if absent.
+    /// Data directory. Defaults to a directory next to the config.
     pub data_dir: Option<PathBuf>,
 }
 
-/// What it became.
+/// The result of joining a fleet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Joined {
-    /// Its id.
     pub node_id: u64,
-    /// Its name.
     pub name: String,
-    /// `host:port` as others reach it.
+    /// Advertised `host:port`.
     pub address: String,
-    /// The fleet's name.
+    /// The fleet name.
     pub fleet: String,
-    /// Sections of the config that were taken over from the fleet.
+    /// Config sections inherited from the fleet.
     pub settings: Vec<String>,
 }
 
-/// Joins, and writes `directory`.
+/// Joins the fleet and writes `directory`.
 ///
 /// # Errors
-/// What the fleet refuses; `WRONG_FLEET` when whoever answers is not of the token's fleet;
-/// `ALREADY_EXISTS` when something is there.
+/// Returns `WRONG_FLEET` if the server does not belong to the token's fleet, and `ALREADY_EXISTS`
+/// if the directory has other content.
 pub async fn join(
     token: &JoinToken,
     newcomer: &Newcomer,
@@ -69,7 +68,7 @@ pub async fn join(
     let files =
         files.map(|file| SettingsFile { path: file.path.clone(), content: file.content.to_vec() });
     let settings = Settings::received(&answer.settings_toml, files.collect())?;
-    // What an interrupted run wrote of an answer before this one.
+    // Remove files that an interrupted run wrote from an earlier response.
     staging.clear_but(&[KEY])?;
     CoordinatorFiles {
         node_id: answer.node_id,
@@ -103,7 +102,7 @@ pub async fn join(
         certificate: tls.join("node.pem"),
         key: tls.join(NODE_KEY),
     };
-    // Also finds out a certificate of another key.
+    // Loading also detects a certificate that does not match the key.
     files.load()?;
     staging.finish()?;
     Ok(Joined {
@@ -115,10 +114,10 @@ pub async fn join(
     })
 }
 
-/// Where the key waits for its certificate, in the staging directory.
+/// File in the staging directory that holds the key until its certificate is issued.
 const KEY: &str = ".node.key";
 
-/// The key that waits under this name, or a new one, on the disk before it is used.
+/// Loads the staged key `name`, or generates one and saves it before it is used.
 pub(crate) fn own_key(staging: &Staging, name: &str) -> Result<PrivateKey> {
     let path = staging.path().join(name);
     match std::fs::read_to_string(&path).map(zeroize::Zeroizing::new) {
@@ -179,7 +178,7 @@ struct Certified {
     recovery: RecoveryPublic,
 }
 
-/// Looks at everything in the answer before any of it is believed.
+/// Validates the response against the token before any of it is trusted.
 fn check(token: &JoinToken, answer: &v1::JoinFleetResponse) -> Result<Certified> {
     let wrong = |what: &str| {
         CliError::new(Code::Unauthenticated, format!("the coordinator's response contains {what}"))
@@ -200,7 +199,7 @@ fn check(token: &JoinToken, answer: &v1::JoinFleetResponse) -> Result<Certified>
     let half =
         |bytes: &[u8]| <[u8; 32]>::try_from(bytes).map_err(|_| wrong("an invalid recovery key"));
     Ok(Certified {
-        // While one authority follows another, others show certificates of either.
+        // During a CA rotation, peers present certificates from either CA.
         root: roots.iter().map(|root| certificate_pem(root)).collect(),
         recovery: RecoveryPublic {
             hpke: half(&answer.recovery_hpke)?,

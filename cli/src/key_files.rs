@@ -1,5 +1,5 @@
-//! Reads signing keys and recovery keys that people name on the command line. The keys that open points are read by
-//! the agent package.
+//! Reads the signing keys, recovery keys, shares and tokens that are passed on the command line.
+//! The `agent` crate reads the keys that decrypt backups.
 
 use std::io::ErrorKind;
 use std::path::Path;
@@ -20,51 +20,40 @@ const KEY_FILE_LIMIT: InputLimit = InputLimit::new(MAX_KEY_FILE_BYTES, "a key fi
 /// Reads a cluster's signing key.
 ///
 /// # Errors
-/// `KEY_MISSING`, `KEY_TOO_SHORT`, `DAMAGED` or `WRONG_KEY`, naming the file.
+/// Returns `KEY_MISSING`, `KEY_TOO_SHORT`, `DAMAGED` or `WRONG_KEY`, with the file name.
 pub fn signing(path: &Path) -> Result<SigningKey> {
     let text = read(path)?;
     SigningKey::from_text(&text)
         .map_err(|error| CliError::new(error.code(), format!("{}: {error}", shown::path(path))))
 }
 
-/// Reads a public recovery key, `recovery.pub`.
-///
-/// # Errors
-/// As [`signing`].
+/// Reads a public recovery key (`recovery.pub`). Returns the same errors as [`signing`].
 pub fn recovery_public(path: &Path) -> Result<RecoveryPublic> {
     recovery_public_file(path).map(|file| file.public)
 }
 
-/// Reads a public recovery key with what it says of shares.
-///
-/// # Errors
-/// As [`signing`].
+/// Reads a public recovery key with its share digests. Returns the same errors as [`signing`].
 pub fn recovery_public_file(path: &Path) -> Result<RecoveryPublicFile> {
     let text = read(path)?;
     RecoveryPublicFile::from_text(&text)
         .map_err(|error| CliError::new(error.code(), format!("{}: {error}", shown::path(path))))
 }
 
-/// Reads a recovery key, `recovery.key`.
-///
-/// # Errors
-/// As [`signing`].
+/// Reads a private recovery key (`recovery.key`). Returns the same errors as [`signing`].
 pub fn recovery_secret(path: &Path) -> Result<RecoverySecret> {
     let text = read(path)?;
     RecoverySecret::from_text(&text)
         .map_err(|error| CliError::new(error.code(), format!("{}: {error}", shown::path(path))))
 }
 
-/// Reads one share of a recovery key.
-///
-/// # Errors
-/// As [`signing`], saying in which group of characters it is damaged where that is known.
+/// Reads one recovery key share. Returns the same errors as [`signing`], including the damaged
+/// character group if it is known.
 pub fn share(path: &Path) -> Result<RecoveryShare> {
     let text = read(path)?;
     RecoveryShare::from_text(&text).map_err(|error| damaged_share(&shown::path(path), &error))
 }
 
-/// What is wrong with the share that was given at a place.
+/// Converts a share parse error. `place` identifies where the share came from.
 pub(crate) fn damaged_share(place: &str, error: &ShareError) -> CliError {
     let said = CliError::new(error.code(), format!("{place}: {error}"));
     match error {
@@ -83,11 +72,8 @@ pub(crate) fn damaged_share(place: &str, error: &ShareError) -> CliError {
     }
 }
 
-/// Understands what `--signing-key` was given: 64 hexadecimal digits, a file with them, or the
-/// secret `signing.key`, of which only the public half is taken.
-///
-/// # Errors
-/// When it is none of these.
+/// Parses the value of `--signing-key`: 64 hexadecimal digits, a file that contains them, or the
+/// private `signing.key`, of which only the public key is used.
 pub fn signing_public(text: &str) -> Result<SigningPublicKey> {
     if let Ok(key) = text.parse() {
         return Ok(key);
@@ -108,10 +94,7 @@ pub fn signing_public(text: &str) -> Result<SigningPublicKey> {
     signing(path).map(|key| key.public())
 }
 
-/// Reads the text of a file with a token.
-///
-/// # Errors
-/// When it cannot be read, or is no text.
+/// Reads a token from a text file.
 pub fn token(path: &Path) -> Result<Zeroizing<String>> {
     let read = InputLimit::CREDENTIAL.read(path);
     let bytes = read.map_err(|error| CliError::io("read the token in", path, &error))?;

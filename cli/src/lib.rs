@@ -1,6 +1,6 @@
-//! The one binary, `strongroom`: runs coordinators and agents, and does every operator's verb. What
-//! it prints and its exit codes are in `docs/commands.md`, its files in `docs/configuration.md`.
-//! The work itself is in the packages it calls; here is only what stands between them and a person.
+//! The `strongroom` binary, which runs coordinators and agents and provides all user commands. This
+//! crate is only the user interface to the other crates. See `docs/commands.md` for output and exit
+//! codes, and `docs/configuration.md` for files.
 
 mod advice;
 pub mod args;
@@ -54,19 +54,16 @@ use context::Context;
 use error::Result;
 use futures::future::LocalBoxFuture;
 
-/// Runs one verb to its end.
-///
-/// # Errors
-/// Whatever kept it from being done, ready to be printed.
+/// Runs one command to completion.
 pub fn run(mut cli: Cli, context: &Context) -> LocalBoxFuture<'_, Result<()>> {
-    // Boxed, so that all of it is compiled here, and not once more with `main`.
+    // Boxing compiles the future in this crate instead of again in `main`.
     Box::pin(async move {
         let given = std::mem::take(&mut cli.given);
         let done = match verb(cli, context).await {
             Err(error) => Err(advice::follow(error, &given, context).await),
             done => done,
         };
-        // An operator's certificate renews itself when it is used: not by a fleet that is away.
+        // Renew the user's certificate after use, unless the fleet is unavailable.
         if !done.as_ref().is_err_and(|error| error.code() == proto_types::Code::Unavailable) {
             context.renew_if_due(done.is_ok()).await;
         }
@@ -104,8 +101,7 @@ async fn verb(cli: Cli, context: &Context) -> Result<()> {
     }
 }
 
-/// Whether a command line starts something that runs until it is stopped, and so logs what it
-/// does.
+/// Returns whether the command is a long-running server, which logs its activity.
 #[must_use]
 pub const fn is_server(cli: &Cli) -> bool {
     match &cli.command {
@@ -116,7 +112,8 @@ pub const fn is_server(cli: &Cli) -> bool {
     }
 }
 
-/// Whether this call sends a Kubernetes API server thousands of small requests, and does little beside.
+/// Returns whether the command is a Kubernetes restore, which mostly sends thousands of small API
+/// requests.
 #[must_use]
 pub fn restores_objects(cli: &Cli) -> bool {
     matches!(&cli.command, Command::Restore(arguments) if arguments.is_to_kubernetes())

@@ -1,4 +1,5 @@
-//! The fleet's lists, whole: read page by page, so that no answer outgrows what a client takes.
+//! Fetches complete lists from the coordinators, page by page, so that no response exceeds the
+//! client's message size limit.
 
 use proto::fleet_client::FleetClient as Client;
 use proto::v1;
@@ -19,22 +20,22 @@ async fn ask(client: &Client, request: v1::GetStatusRequest) -> Result<v1::GetSt
     Ok(asked.await?)
 }
 
-/// The fleet and its coordinators. Clusters and findings may be left out.
+/// Returns the status of the fleet and its coordinators. Clusters and findings may be omitted.
 pub(crate) async fn brief(client: &Client, stale: bool) -> Result<v1::GetStatusResponse> {
     ask(client, v1::GetStatusRequest { stale, brief: true }).await
 }
 
-/// The same with all clusters and findings.
+/// Returns the fleet status with all clusters and findings.
 pub(crate) async fn status(client: &Client, stale: bool) -> Result<v1::GetStatusResponse> {
     filled(client, brief(client, stale).await?).await
 }
 
-/// Adds all clusters and findings to what [`brief`] gave.
+/// Adds all clusters and findings to a status from [`brief`].
 pub(crate) async fn filled(
     client: &Client,
     status: v1::GetStatusResponse,
 ) -> Result<v1::GetStatusResponse> {
-    // An older coordinator has left nothing out.
+    // Older coordinators always return the full status.
     if status.cluster_count.is_none() {
         return Ok(status);
     }
@@ -53,7 +54,7 @@ pub(crate) async fn filled(
             findings: findings.findings,
             ..status
         }),
-        // An older one has taken over.
+        // An older coordinator has taken over since the first request.
         Err(error) if error.code() == Code::UnsupportedVersion => {
             ask(client, v1::GetStatusRequest { stale, brief: false }).await
         }
@@ -61,7 +62,7 @@ pub(crate) async fn filled(
     }
 }
 
-/// All clusters, by id.
+/// Returns all clusters, ordered by ID.
 pub(crate) async fn clusters(client: &Client, stale: bool) -> Result<Vec<v1::Cluster>> {
     let request = v1::ListClustersRequest { stale, ..Default::default() };
     let listed = client.all_pages("listing clusters", request, |channel, request| async move {
@@ -70,7 +71,7 @@ pub(crate) async fn clusters(client: &Client, stale: bool) -> Result<Vec<v1::Clu
     Ok(listed.await?.clusters)
 }
 
-/// The clusters that match `selector`. It is an error if a selector matches none.
+/// Returns the clusters that match `selector`. Fails if a selector matches none.
 pub(crate) async fn selected(
     client: &Client,
     selector: &Selector,

@@ -1,5 +1,5 @@
-//! Where the log goes: to standard error. Where that is a file that somebody has renamed, as log rotation does, a new
-//! one takes its place when the process is told.
+//! Log output to standard error, with support for log rotation. If standard error is a file that
+//! has been renamed, the process can reopen the original path on request.
 
 use std::fs::{File, Metadata, OpenOptions};
 use std::io::{self, Write};
@@ -7,35 +7,35 @@ use std::os::unix::fs::{MetadataExt, OpenOptionsExt};
 use std::path::{Path, PathBuf};
 use std::sync::{OnceLock, PoisonError, RwLock};
 
-/// Standard error, as the system shows it.
+/// Procfs path of standard error.
 const OWN: &str = "/proc/self/fd/2";
 
-/// The file that standard error was at the start.
+/// The file that standard error referred to at startup.
 #[derive(Debug)]
 struct LogFile {
     path: PathBuf,
-    /// In its place.
+    /// The reopened file, which replaces standard error.
     newer: RwLock<Option<File>>,
 }
 
 static LOG: OnceLock<Option<LogFile>> = OnceLock::new();
 
-/// What became of the log when it was looked after.
+/// The result of reopening the log.
 #[derive(Debug, PartialEq, Eq)]
 pub enum Reopened {
-    /// It is no file with a name.
+    /// Standard error is not a named file.
     NoFile,
-    /// Nobody has renamed it.
+    /// The file has not been rotated.
     Same,
-    /// A new one.
+    /// A new file was opened.
     Anew,
 }
 
-/// Notes what standard error is. Call before anything is logged.
+/// Records the path of standard error. Call this before anything is logged.
 pub fn begin() {
     LOG.get_or_init(|| {
         let path = std::fs::read_link(OWN).ok()?;
-        // What has no name any more, or is a pipe or a terminal, cannot be opened anew.
+        // Deleted files, pipes and terminals cannot be reopened.
         let is_named =
             std::fs::metadata(OWN).is_ok_and(|own| own.is_file() && is_same(&own, &path));
         is_named.then(|| LogFile { path, newer: RwLock::default() })
@@ -46,10 +46,8 @@ fn is_same(own: &Metadata, path: &Path) -> bool {
     std::fs::metadata(path).is_ok_and(|at| (at.dev(), at.ino()) == (own.dev(), own.ino()))
 }
 
-/// Goes on in a new file where the one of before has another name now, or none.
-///
-/// # Errors
-/// When none can be made: then the one of before is used.
+/// Opens a new log file if the current one has been renamed or deleted. On failure, the current
+/// file stays in use.
 pub fn reopen() -> io::Result<Reopened> {
     match LOG.get().and_then(Option::as_ref) {
         None => Ok(Reopened::NoFile),
@@ -71,7 +69,8 @@ impl LogFile {
     }
 }
 
-/// Writes to the log. A log that nobody reads any more, as of a terminal that was closed, keeps nobody from his work.
+/// A writer for the log. Unlike `eprintln!`, it does not panic if the destination is gone, such as
+/// a closed terminal.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Log;
 
@@ -107,7 +106,7 @@ mod tests {
             log.newer.read().unwrap().as_ref().unwrap().write_all(round.as_bytes()).unwrap();
             assert_eq!(std::fs::read_to_string(&path).unwrap(), round);
         }
-        // Deleted instead of renamed.
+        // The log is deleted instead of renamed.
         std::fs::remove_file(&path).unwrap();
         assert_eq!(log.reopen(&first).unwrap(), Reopened::Anew);
     }

@@ -1,4 +1,5 @@
-//! Entry of the one binary: command line, log, TLS provider, runtime, verb, exit code.
+//! Entry point. Parses the command line, sets up logging, the TLS provider and the runtime, runs
+//! the command and sets the exit code.
 
 mod allocator;
 
@@ -19,7 +20,7 @@ static ALLOCATOR: mimalloc::MiMalloc = mimalloc::MiMalloc;
 
 fn main() -> ExitCode {
     if let Some(answer) = cli::completion::answer() {
-        // A shell that has stopped listening wants no word of that.
+        // Ignore errors if the shell has stopped reading.
         let _ = std::io::stdout().write_all(&answer).and_then(|()| std::io::stdout().flush());
         return ExitCode::SUCCESS;
     }
@@ -42,7 +43,7 @@ fn start(cli: Cli) -> Result<()> {
     telemetry::start(cli.global.log, cli.global.log_level.as_deref(), usual)?;
     proto::tls::install_crypto_provider();
     let mut runtime = if cli::restores_objects(&cli) {
-        // Of many small requests, none has to wake another thread.
+        // A single thread avoids a cross-thread wakeup for each of the many small requests.
         tokio::runtime::Builder::new_current_thread()
     } else {
         tokio::runtime::Builder::new_multi_thread()
@@ -54,8 +55,8 @@ fn start(cli: Cli) -> Result<()> {
     let home = home.map(std::path::PathBuf::from);
     let context = Context::of_process(&cli.global, home);
     let done = runtime.block_on(cli::run(cli, &context));
-    // Whatever had to be finished is finished; a thread that still waits for standard input, as
-    // under `dev`, must not keep the process.
+    // All required work is done. Do not wait for a thread that is blocked on standard input, as
+    // under `dev`.
     runtime.shutdown_background();
     done
 }
@@ -63,7 +64,7 @@ fn start(cli: Cli) -> Result<()> {
 fn end(result: Result<()>, format: Format) -> ExitCode {
     let error = result.err();
     if let Some(text) = final_report(error.as_ref(), format) {
-        // There is nobody left to tell that standard error is closed.
+        // A failure to write to standard error cannot be reported.
         let _ = Log.write_all(text.as_bytes());
     }
     error.map_or(ExitCode::SUCCESS, |error| error.exit_code())

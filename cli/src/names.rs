@@ -1,5 +1,5 @@
-//! Names of clusters and points, as any single coordinator knows them: for completion and advice, which nobody waits
-//! for.
+//! Best-effort lookups of cluster names and backups for shell completion and error hints. They use
+//! stale reads from any one coordinator.
 
 use std::time::Duration;
 
@@ -8,10 +8,11 @@ use proto::v1::catalog_client::CatalogClient;
 use proto::{ApiError, v1};
 use proto_types::check_cluster_name;
 
-/// What is not there by then is done without.
+/// Timeout for a lookup. Callers continue without the result.
 pub(crate) const PATIENCE: Duration = Duration::from_secs(1);
 
-/// The clusters. Their names are put on command lines, so none is believed that no cluster can have.
+/// Returns the clusters, sorted by name. Invalid names are dropped, because the names end up on
+/// command lines.
 pub(crate) async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, ApiError> {
     let request = v1::ListClustersRequest { stale: true, ..Default::default() };
     let answer = client.all_pages("listing the clusters", request, |channel, request| async move {
@@ -23,7 +24,7 @@ pub(crate) async fn clusters(client: &FleetClient) -> Result<Vec<v1::Cluster>, A
     Ok(clusters)
 }
 
-/// The newest points of one, as many as a page has.
+/// Returns the first page of a cluster's backups, newest first.
 pub(crate) async fn points(client: &FleetClient, of: &str) -> Result<Vec<v1::Point>, ApiError> {
     let answer = client.call("listing the backups", |channel| async move {
         let cluster_name = of.to_owned();

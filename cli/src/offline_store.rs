@@ -1,5 +1,4 @@
-//! A recovery point in the data directory of a coordinator that does not run, as the agent's
-//! package reads points.
+//! A `PointStore` that reads a backup from the data directory of a stopped coordinator.
 
 use std::sync::Arc;
 
@@ -14,7 +13,7 @@ use proto_types::BundleId;
 
 const CHUNK_BYTES: u64 = 1 << 20;
 
-/// One complete point of an [`Offline`].
+/// One backup in an [`Offline`] data directory, with all of its bundles present.
 pub(crate) struct OfflinePointStore {
     offline: Arc<Offline>,
     info: PointInfo,
@@ -22,7 +21,7 @@ pub(crate) struct OfflinePointStore {
 }
 
 impl OfflinePointStore {
-    /// A point whose bundles were all found whole.
+    /// The caller must have verified that all of the backup's bundles are intact.
     pub(crate) const fn new(offline: Arc<Offline>, info: PointInfo, env: Env) -> Self {
         Self { offline, info, env }
     }
@@ -34,7 +33,7 @@ impl PointStore for OfflinePointStore {
     }
 
     fn offered_as(&self) -> Offered {
-        // One coordinator alone cannot say what is the newest.
+        // A single coordinator cannot tell which backup is the latest.
         Offered::Exactly
     }
 
@@ -64,7 +63,7 @@ impl PointStore for OfflinePointStore {
                 .await
                 .map_err(ExportError::from)??;
             if read.is_empty() {
-                // Cut since it was looked at.
+                // The file was truncated after it was checked.
                 return Err(StoreError::Length {
                     id: bundle,
                     expected: end - offset,

@@ -1,6 +1,6 @@
-//! The operator's directory: `operator.toml` with the coordinators and the certificate, the file of
-//! pinned heads that makes a rollback visible (invariant K3), and `coordinators.met`: those that
-//! joined since, as `status` and `node` told.
+//! Loads the operator directory. It contains `operator.toml` (coordinators and certificate), the
+//! pinned heads that reveal a rollback (invariant K3), and `coordinators.met`, which caches the
+//! coordinators that `status` and `node` have discovered.
 //!
 //! ```toml
 //! coordinators = ["127.0.0.1:7401", "127.0.0.1:7402", "127.0.0.1:7403"]
@@ -28,13 +28,13 @@ use crate::config_file;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 
-/// Name of the config file in the operator's directory.
+/// Name of the config file in the operator directory.
 pub const FILE: &str = "operator.toml";
 
-/// Name of the file of coordinators that the fleet told of.
+/// Name of the file that caches discovered coordinators.
 const MET: &str = "coordinators.met";
 
-/// A person waits this long for a fleet between two leaders, and no longer for one that is gone.
+/// Total retry timeout: long enough for a leader election, and short if the fleet is down.
 const PATIENCE: Duration = Duration::from_secs(15);
 
 #[derive(Deserialize)]
@@ -50,24 +50,21 @@ fn default_pins() -> PathBuf {
     PathBuf::from("pins.json")
 }
 
-/// What an operator's program knows of its fleet.
+/// A user's configuration for connecting to a fleet.
 #[derive(Debug, Clone)]
 pub struct Operator {
     /// `host:port` of each coordinator.
     pub coordinators: Vec<String>,
-    /// Where the newest heads seen and the signing keys pinned are kept.
+    /// Path of the file with the latest seen heads and the pinned signing keys.
     pub pins: PathBuf,
-    /// Its certificate.
+    /// The user's TLS files.
     pub tls: TlsFiles,
-    /// Where coordinators are remembered that are not in the config.
+    /// Path of the cache of coordinators that are not in the config.
     pub met: PathBuf,
 }
 
 impl Operator {
     /// Reads `operator.toml` in `directory`.
-    ///
-    /// # Errors
-    /// When it is absent or not valid.
     pub fn load(directory: &Path) -> Result<Self> {
         let path = directory.join(FILE);
         if !path.exists() {
@@ -100,11 +97,9 @@ impl Operator {
         })
     }
 
-    /// SHA-256 of the root that this operator trusts, for a token to pin: the newest, where the fleet's
-    /// authority changes.
-    ///
-    /// # Errors
-    /// When the file cannot be read, or the fleet names a root that the trusted one did not name.
+    /// Returns the SHA-256 of the trusted root certificate, for a token to pin. During a CA
+    /// rotation, this is the newest root. Fails if the fleet reports a root that the trusted root
+    /// did not designate.
     pub async fn root_pin(&self, context: &Context) -> Result<[u8; 32]> {
         context.follow_authority().await?;
         let ca = InputLimit::PEM
@@ -113,10 +108,7 @@ impl Operator {
         Ok(certificate_digest(&certificates_of(&ca)?[0]))
     }
 
-    /// Refuses a root certificate (DER) that this operator does not trust.
-    ///
-    /// # Errors
-    /// `WRONG_FLEET`.
+    /// Returns `WRONG_FLEET` unless `root` (DER) is the root certificate that this user trusts.
     pub async fn require_trusted(&self, root: &[u8], context: &Context) -> Result<()> {
         if self.root_pin(context).await? == certificate_digest(root) {
             return Ok(());
@@ -128,10 +120,7 @@ impl Operator {
         .with_remedy("compare the `ca` file in operator.toml with tls/ca.pem on a coordinator"))
     }
 
-    /// What stands above the coordinators' certificate in this operator's own chain.
-    ///
-    /// # Errors
-    /// When the file cannot be read.
+    /// Returns the certificates above the coordinators' intermediate CA in this user's chain.
     pub fn chain_above(&self) -> Result<Vec<Vec<u8>>> {
         let path = &self.tls.certificate;
         let chain =
@@ -139,18 +128,12 @@ impl Operator {
         Ok(certificates_of(&chain)?.iter().skip(2).map(|der| der.to_vec()).collect())
     }
 
-    /// A client of the fleet under this operator's certificate.
-    ///
-    /// # Errors
-    /// When the certificate files cannot be used.
+    /// Creates a fleet client that authenticates with this user's certificate.
     pub fn connect(&self, context: &Context) -> Result<Arc<FleetClient>> {
         self.connect_for(context, RetryPolicy::default().call_timeout)
     }
 
-    /// The same for calls that may take long.
-    ///
-    /// # Errors
-    /// As [`Operator::connect`].
+    /// Like [`Operator::connect`], with a custom timeout for slow calls.
     pub fn connect_for(
         &self,
         context: &Context,
@@ -166,18 +149,15 @@ impl Operator {
     }
 }
 
-/// The operator of the command line, with its client.
-///
-/// # Errors
-/// As [`Operator::load`] and [`Operator::connect`].
+/// Loads the operator directory selected on the command line and connects to its fleet.
 pub fn connect(context: &Context) -> Result<(Operator, Arc<FleetClient>)> {
     let operator = Operator::load(&context.operator_dir()?)?;
     let client = operator.connect(context)?;
     Ok((operator, client))
 }
 
-/// Hears from a status who the coordinators are now, for the day on which those of `operator.toml` are
-/// gone. That of a single coordinator may be old.
+/// Caches the coordinator addresses from `status`, in case those in `operator.toml` are removed.
+/// Ignores stale reads, which may be outdated.
 pub async fn hear(client: &FleetClient, status: &v1::GetStatusResponse) {
     if status.read.is_some_and(|read| !read.stale) {
         client.hear(status.nodes.iter().map(|node| node.address.clone()).collect()).await;

@@ -1,9 +1,6 @@
-//! An operator's directory as `fleet init` and `operator enroll` make it.
-//!
-//! ```text
-//! operator.toml  ca.pem  operator.pem  operator.key
-//! recovery.pub                                          the recovery key that enrolment tokens pin
-//! ```
+//! Writes an operator directory for `fleet init` and `operator enroll`. It contains
+//! `operator.toml`, `ca.pem`, `operator.pem`, `operator.key` and `recovery.pub`, the recovery key
+//! that enrollment tokens pin.
 
 use std::path::Path;
 
@@ -14,20 +11,20 @@ use serde::Serialize;
 use crate::error::{CliError, Result};
 use crate::{operator, private_file};
 
-/// Name of the public half of the fleet's recovery key.
+/// File name of the fleet's public recovery key.
 pub const RECOVERY: &str = "recovery.pub";
 
-/// All that is told a new operator.
+/// The config values and credentials of a new user.
 pub struct OperatorFiles<'a> {
-    /// `host:port` of coordinators.
+    /// `host:port` of each coordinator.
     pub coordinators: Vec<String>,
-    /// PEM text of the root's certificate.
+    /// Root CA certificate (PEM).
     pub root: &'a str,
-    /// PEM text of the certificate and all above it.
+    /// The user's certificate chain (PEM).
     pub certificate: &'a str,
-    /// PEM text of its private key.
+    /// The user's private key (PEM).
     pub key: &'a str,
-    /// The fleet's recovery key.
+    /// The fleet's public recovery key.
     pub recovery: RecoveryPublic,
 }
 
@@ -45,10 +42,7 @@ struct Tls {
 }
 
 impl OperatorFiles<'_> {
-    /// Writes them all into `directory`, the config file last.
-    ///
-    /// # Errors
-    /// When one cannot be written.
+    /// Writes all files into `directory`, with the config file last.
     pub fn write(&self, directory: &Path) -> Result<()> {
         private_file::make_directory(directory)?;
         let config = File {

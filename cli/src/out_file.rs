@@ -1,4 +1,5 @@
-//! The file that a verb writes: by its place, or after `--out` as other verbs have it.
+//! An output file argument, given either positionally or with `--out` for consistency with other
+//! commands.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! Where verbs print: tables or JSON on standard output, progress bars on standard error and only
-//! on a terminal. A reader that goes away ends the verb quietly.
+//! Command output: tables, JSON or YAML on standard output, and progress bars on standard error if
+//! it is a terminal. A closed pipe ends the command silently.
 
 pub(crate) mod color;
 mod fit;
@@ -23,12 +23,13 @@ use crate::args::Format;
 use crate::error::{CliError, Result};
 use proto_types::Code;
 
-/// More than the largest secret answer, 64 shares, so that it never grows and leaves a copy behind.
+/// Buffer capacity for secret output. It exceeds the largest output (64 shares), so that no
+/// reallocation leaves a copy in memory.
 const SECRET_BYTES_MAX: usize = 32 * 1024;
 
 const WARNING_PREFIX: &str = "warning: ";
 
-/// Longer lines of prose are hard to read.
+/// Maximum line width for prose.
 const WIDE: usize = 100;
 
 /// Whether `-o wide` was given. Shared by the whole process, like standard output.
@@ -70,7 +71,7 @@ fn for_terminal(text: String, stream: &(impl AsFd + IsTerminal)) -> String {
     if color::is_enabled(stream) { color::paint(&text) } else { text }
 }
 
-/// Standard output and error as a verb sees them.
+/// A command's handle to standard output and standard error.
 #[derive(Debug, Clone, Copy)]
 pub struct Screen {
     format: Format,
@@ -78,24 +79,25 @@ pub struct Screen {
 }
 
 impl Screen {
-    /// The process's own, in this form. Progress bars only for people at a terminal.
+    /// Creates the handle for this process. Progress bars are shown only for table output on a
+    /// terminal.
     #[must_use]
     pub fn of_process(format: Format) -> Self {
         WIDE_OUTPUT.fetch_or(format == Format::Wide, Ordering::Relaxed);
         Self { format, progress: !format.is_structured() && std::io::stderr().is_terminal() }
     }
 
-    /// Whether the output is JSON or YAML.
+    /// Returns `true` if the output format is JSON or YAML.
     #[must_use]
     pub fn is_json(&self) -> bool {
         self.format.is_structured()
     }
 
-    /// Prints text. Whatever in it would drive a terminal is escaped here at the latest; what comes
-    /// from elsewhere and could add lines has to be made [`plain`] before it becomes part of it.
+    /// Prints text, escaping terminal control characters. Newlines are kept, so pass untrusted
+    /// parts through [`plain`] first.
     ///
     /// # Errors
-    /// When standard output cannot be written; quiet when its reader has gone.
+    /// Fails if standard output cannot be written. The error is silent for a closed pipe.
     pub fn text(&self, text: &str) -> Result<()> {
         if self.is_json() {
             return Self::data(text);
@@ -108,10 +110,7 @@ impl Screen {
         Self::write(plain_lines(text).as_bytes())
     }
 
-    /// Prints somebody's value: byte for byte into a pipe or a file, and as lines of text on a terminal.
-    ///
-    /// # Errors
-    /// As [`Screen::text`].
+    /// Prints a backed-up value: byte for byte to a pipe or file, or as escaped text on a terminal.
     pub fn value(&self, bytes: &[u8]) -> Result<()> {
         match std::io::stdout().is_terminal() {
             true => {
@@ -133,17 +132,12 @@ impl Screen {
     }
 
     /// Prints one line.
-    ///
-    /// # Errors
-    /// As [`Screen::text`].
     pub fn line(&self, line: &str) -> Result<()> {
         self.text(&format!("{line}\n"))
     }
 
-    /// Prints a value as one line of JSON, or as a YAML document. An object also gets the queued warnings.
-    ///
-    /// # Errors
-    /// As [`Screen::text`].
+    /// Prints a value as one line of JSON, or as a YAML document. An object also gets the queued
+    /// warnings.
     pub fn json(&self, value: &impl Serialize) -> Result<()> {
         self.document(&warnings::attach(to_json(value)?))
     }
@@ -157,10 +151,8 @@ impl Screen {
         self.text(&format!("{}{yaml}", yaml_separator()))
     }
 
-    /// Like [`Screen::show`], for backed-up data such as a Vault secret: never adds a `warnings` field.
-    ///
-    /// # Errors
-    /// As [`Screen::text`].
+    /// Like [`Screen::show`], for backed-up data such as a Vault secret: never adds a `warnings`
+    /// field.
     pub fn show_data<T: Serialize>(
         &self,
         value: &T,
@@ -169,20 +161,16 @@ impl Screen {
         if self.is_json() { self.document(&to_json(value)?) } else { Self::data(&text(value)) }
     }
 
-    /// Prints `value` for programs, or what `people` writes for people.
-    ///
-    /// # Errors
-    /// As [`Screen::text`].
+    /// Prints `value` as JSON or YAML, or as the text that `people` renders.
     pub fn show<T: Serialize>(&self, value: &T, people: impl FnOnce(&T) -> String) -> Result<()> {
         if self.is_json() { self.json(value) } else { self.text(&people(value)) }
     }
 
-    /// As [`Screen::show`], of a value that holds secrets: leaves no copy of it in memory, nor in
-    /// the buffer of standard output. What would drive a terminal has to be escaped by the caller.
+    /// Like [`Screen::show`], for values that contain secrets. Leaves no copy in memory or in the
+    /// standard output buffer. The caller must escape terminal control characters.
     ///
     /// # Errors
-    /// When standard output cannot be written, or its reader has gone: a secret that is shown only
-    /// once was then not shown.
+    /// A closed pipe is also reported as a failure, because a one-time secret was not delivered.
     pub fn show_secret<T: Serialize>(
         &self,
         value: &T,
@@ -222,7 +210,7 @@ impl Screen {
     /// `warning: `, which makes it a [warning](Screen::warn).
     pub fn note(&self, line: &str) {
         if !self.is_json() {
-            // A note nobody can read is not worth failing for.
+            // A failure to print a note is not an error.
             let stderr = std::io::stderr();
             let _ = writeln!(stderr.lock(), "{}", for_terminal(plain(line), &stderr));
         } else if let Some(message) = line.strip_prefix(WARNING_PREFIX) {
@@ -230,13 +218,13 @@ impl Screen {
         }
     }
 
-    /// A bar that counts bytes, hidden unless a person watches.
+    /// Creates a progress bar that counts bytes. It is hidden unless the output is interactive.
     #[must_use]
     pub fn byte_bar(&self) -> ProgressBar {
         self.bar("{spinner} {msg:<12} {bytes:>12} of {total_bytes:<12} {binary_bytes_per_sec} {wide_bar}")
     }
 
-    /// A bar that counts things, hidden unless a person watches.
+    /// Creates a progress bar that counts items. It is hidden unless the output is interactive.
     #[must_use]
     pub fn count_bar(&self) -> ProgressBar {
         self.bar("{spinner} {msg:<12} {pos:>8} of {len:<8} {wide_bar}")
@@ -262,9 +250,9 @@ fn encoding_error(error: serde_json::Error) -> CliError {
     CliError::new(Code::Internal, format!("cannot encode the result: {error}"))
 }
 
-/// A table with a head and without lines, as `kubectl` prints them.
+/// A borderless table with a header, in the style of `kubectl`.
 pub struct Rows {
-    /// The head, then the rows.
+    /// The header, followed by the rows.
     cells: Vec<Vec<String>>,
     /// For each of `cells`, the lines to print below it.
     details: Vec<String>,
@@ -273,7 +261,7 @@ pub struct Rows {
 }
 
 impl Rows {
-    /// An empty table with these column names.
+    /// Creates an empty table with these column names.
     #[must_use]
     pub fn new(head: &[&str]) -> Self {
         Self {
@@ -293,7 +281,7 @@ impl Rows {
         self
     }
 
-    /// Adds a row. No cell has a line end of its own, whatever it was made of.
+    /// Adds a row. Newlines and control characters in cells are escaped.
     pub fn push<S: ToString>(&mut self, cells: impl IntoIterator<Item = S>) {
         let cells = cells.into_iter().zip(&self.visible).filter(|(_, visible)| **visible);
         let mut row: Vec<String> = cells.map(|(cell, _)| plain(&cell.to_string())).collect();
@@ -310,33 +298,33 @@ impl Rows {
         }
     }
 
-    /// Whether there is no row.
+    /// Returns `true` if the table has no rows.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.cells.len() == 1
     }
 
-    /// The table's text, each line trimmed, with a newline at its end. It fits a terminal; into a pipe or a file
-    /// each row is one line.
+    /// Renders the table with trimmed, newline-terminated lines. On a terminal, it is fitted to the
+    /// width. Otherwise each row is one line.
     #[must_use]
     pub fn render(&self) -> String {
         fit::table(&self.cells, &self.details, columns().map(usize::from))
     }
 
-    /// The same with each row on one line, also on a terminal: for values that people copy.
+    /// Renders each row on one line even on a terminal, for values that users copy.
     #[must_use]
     pub fn render_unbroken(&self) -> String {
         fit::table(&self.cells, &self.details, None)
     }
 }
 
-/// How wide the terminal is that standard output goes to.
+/// Returns the terminal width of standard output, if it is a terminal.
 pub(crate) fn columns() -> Option<u16> {
     width_of(&std::io::stdout())
 }
 
 fn width_of(stream: &impl AsFd) -> Option<u16> {
-    // Tests say the same in whatever terminal they run.
+    // Keep test output independent of the terminal.
     if cfg!(test) {
         return None;
     }
@@ -344,13 +332,13 @@ fn width_of(stream: &impl AsFd) -> Option<u16> {
     Some(size.ws_col).filter(|columns| *columns > 0)
 }
 
-/// A label and a sentence, which goes on below its own beginning where this terminal ends.
+/// Formats a label and a sentence, wrapped to the terminal with a hanging indent.
 #[must_use]
 pub fn labelled(label: &str, sentence: &str) -> String {
     sheet(&[(label, sentence)])
 }
 
-/// Several of them, below each other.
+/// Formats several labeled sentences with aligned labels.
 #[must_use]
 pub fn sheet(rows: &[(&str, &str)]) -> String {
     wrapped(rows, columns())
@@ -366,7 +354,7 @@ fn wrapped(rows: &[(&str, &str)], columns: Option<u16>) -> String {
     rows.iter().map(row).collect()
 }
 
-/// The table's text, each line trimmed, with a newline at its end.
+/// Renders a table with trimmed, newline-terminated lines.
 fn lines(table: &Table) -> String {
     table
         .lines()

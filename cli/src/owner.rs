@@ -1,5 +1,5 @@
-//! Whose a server's files are. Who starts one by hand, as root, is not to lock out the service that runs as another
-//! user: what root made goes to that user.
+//! Restores ownership of a server's files after it was run manually as root, so that the service
+//! user is not locked out.
 
 use std::ffi::CStr;
 use std::io;
@@ -12,16 +12,16 @@ use rustix::fs::{CWD, Dir, FileType, Gid, Mode, OFlags, Uid, fchown, fstat, open
 
 use crate::error::CliError;
 
-/// The files below a server's directory.
+/// The files under a server's directory.
 #[derive(Debug)]
 pub struct Files {
     directory: PathBuf,
-    /// To whom root gives them.
+    /// The UID and GID to restore. Set only when running as root in another user's directory.
     owner: Option<(u32, u32)>,
 }
 
 impl Files {
-    /// Those of this directory, which may not be there yet: then they are of whom the one above is.
+    /// Records the owner of `directory`, or of its parent if it does not exist yet.
     #[must_use]
     pub fn below(directory: &Path) -> Self {
         let found = std::fs::metadata(directory);
@@ -32,7 +32,8 @@ impl Files {
         Self { directory: directory.to_owned(), owner }
     }
 
-    /// As root, gives all of them to whom the directory belongs. Does nothing otherwise.
+    /// When running as root, recursively changes ownership to the directory's owner. Otherwise does
+    /// nothing.
     pub fn give_back(&self) {
         let Some(owner) = self.owner else { return };
         match open(CWD, &self.directory).and_then(|directory| give(&directory, owner)) {
@@ -51,7 +52,7 @@ impl Files {
         }
     }
 
-    /// The error, with the file that keeps this user out, where it is one.
+    /// Adds a remedy to a permission error if a file in the directory belongs to another user.
     #[must_use]
     pub fn explain(&self, error: CliError) -> CliError {
         if !error.message().contains("(os error 13)") {
@@ -72,12 +73,13 @@ impl Files {
 }
 
 fn open(below: impl AsFd, name: impl rustix::path::Arg) -> io::Result<OwnedFd> {
-    // Root follows no link that the directory's owner may have laid, and waits for no pipe.
+    // As root, never follow a symlink that the directory's owner may have planted, and never block
+    // on a FIFO.
     let flags = OFlags::RDONLY | OFlags::NOFOLLOW | OFlags::NONBLOCK | OFlags::CLOEXEC;
     Ok(openat(below, name, flags, Mode::empty())?)
 }
 
-/// Gives away a directory and all that is in it; how many.
+/// Recursively changes a directory's ownership and returns the number of changed entries.
 fn give(directory: &OwnedFd, (uid, gid): (u32, u32)) -> io::Result<u64> {
     let mut given = hand_over(directory, (uid, gid))?;
     for entry in Dir::read_from(directory)? {
@@ -86,7 +88,7 @@ fn give(directory: &OwnedFd, (uid, gid): (u32, u32)) -> io::Result<u64> {
         if [c".", c".."].contains(&name) {
             continue;
         }
-        // A link, a socket, or gone meanwhile.
+        // Skip symlinks, sockets and entries that were just removed.
         let Ok(found) = open(directory, name) else { continue };
         let is_directory = FileType::from_raw_mode(fstat(&found)?.st_mode) == FileType::Directory;
         given +=
@@ -98,7 +100,7 @@ fn give(directory: &OwnedFd, (uid, gid): (u32, u32)) -> io::Result<u64> {
 fn hand_over(file: &OwnedFd, (uid, gid): (u32, u32)) -> io::Result<u64> {
     let found = fstat(file)?;
     let is_directory = FileType::from_raw_mode(found.st_mode) == FileType::Directory;
-    // One with another name elsewhere may be somebody else's.
+    // A file with other hard links may belong to another user.
     if found.st_uid == uid || !is_directory && found.st_nlink != 1 {
         return Ok(0);
     }
@@ -131,7 +133,7 @@ mod tests {
         assert_eq!(owner(&data.join("log/1.wal")), NOBODY);
         assert_eq!(owner(&other), 0);
 
-        // Who is kept out hears by which file.
+        // A permission error names the file with the wrong owner.
         let files = Files { directory: data.clone(), owner: None };
         let denied = io::Error::from_raw_os_error(13);
         let error = files.explain(CliError::io("open", &data, &denied));

@@ -1,4 +1,4 @@
-//! Makes files that only their owner may read, and never over an existing one.
+//! Creates files that only their owner can read, without overwriting existing ones.
 
 use std::fs::{DirBuilder, OpenOptions};
 use std::io::{ErrorKind, Write};
@@ -11,10 +11,7 @@ use zeroize::Zeroizing;
 
 use crate::error::{CliError, Result};
 
-/// Makes a directory for private files, with its parents; an existing one stays as it is.
-///
-/// # Errors
-/// When it cannot be made.
+/// Creates a directory and its parents with mode 0700. An existing directory is left unchanged.
 pub fn make_directory(path: &Path) -> Result<()> {
     DirBuilder::new()
         .recursive(true)
@@ -23,18 +20,12 @@ pub fn make_directory(path: &Path) -> Result<()> {
         .map_err(|error| CliError::io("create the directory", path, &error))
 }
 
-/// Refuses a path where something stands already.
-///
-/// # Errors
-/// `ALREADY_EXISTS`.
+/// Returns `ALREADY_EXISTS` if `path` exists.
 pub fn refuse_existing(path: &Path) -> Result<()> {
     if path.symlink_metadata().is_ok() { Err(exists(path)) } else { Ok(()) }
 }
 
-/// Writes a new file with mode 0600, durable when this returns.
-///
-/// # Errors
-/// `ALREADY_EXISTS` when there is one; otherwise when it cannot be written.
+/// Creates and syncs a file with mode 0600. Returns `ALREADY_EXISTS` if the file exists.
 pub fn create(path: &Path, content: &[u8]) -> Result<()> {
     let mut file = OpenOptions::new().write(true).create_new(true).mode(0o600).open(path).map_err(
         |error| match error.kind() {
@@ -44,7 +35,7 @@ pub fn create(path: &Path, content: &[u8]) -> Result<()> {
     )?;
     let written = file.write_all(content).and_then(|()| file.sync_all());
     written.map_err(|error| {
-        // Half a key is none, and in the way of the next try.
+        // A partial key is useless and would block a retry.
         let _ = std::fs::remove_file(path);
         CliError::io("write", path, &error)
     })?;
@@ -55,11 +46,11 @@ pub fn create(path: &Path, content: &[u8]) -> Result<()> {
         .map_err(|error| CliError::io("write", parent, &error))
 }
 
-/// Writes several new files with mode 0600. Unless they are kept, they go again: when one cannot be
-/// written, or when what follows fails.
+/// Creates several files with mode 0600. They are removed again if one cannot be written, or if the
+/// returned guard is dropped without being kept.
 ///
 /// # Errors
-/// `ALREADY_EXISTS` when one is there, before any is made; otherwise when one cannot be written.
+/// Returns `ALREADY_EXISTS`, before creating any file, if one of them exists.
 pub fn create_all(files: &[(PathBuf, Zeroizing<String>)]) -> Result<Made<'_>> {
     for (path, _) in files {
         refuse_existing(path)?;
@@ -72,14 +63,14 @@ pub fn create_all(files: &[(PathBuf, Zeroizing<String>)]) -> Result<Made<'_>> {
     Ok(made)
 }
 
-/// Files of [`create_all`].
+/// A guard that removes the files from [`create_all`] on drop.
 #[must_use = "dropping this removes the files unless they are kept"]
 pub struct Made<'a> {
     paths: Vec<&'a Path>,
 }
 
 impl Made<'_> {
-    /// Leaves them where they are.
+    /// Keeps the files.
     pub fn keep(mut self) {
         self.paths.clear();
     }
@@ -88,7 +79,8 @@ impl Made<'_> {
 impl Drop for Made<'_> {
     fn drop(&mut self) {
         for path in &self.paths {
-            // They are this run's own, and the error that ends it says what happened.
+            // This run created the files. Ignore removal errors, because the original error is
+            // reported.
             let _ = std::fs::remove_file(path);
         }
     }
@@ -113,7 +105,7 @@ mod tests {
         let directory = tempfile::tempdir().unwrap();
         let at = |name: &str| (directory.path().join(name), Zeroizing::new(name.to_owned()));
         let there = || std::fs::read_dir(directory.path()).unwrap().count();
-        // The last one cannot be written: its directory is missing.
+        // The last file cannot be written because its directory is missing.
         let error = create_all(&[at("a"), at("b"), at("no/c")]).err().unwrap();
         assert_eq!((error.code(), there()), (Code::LocalIo, 0));
         let files = [at("a"), at("b")];

@@ -1,4 +1,4 @@
-//! Shows an agent's progress events as a bar, for people at a terminal.
+//! Displays an agent's progress events as a terminal progress bar.
 
 use std::sync::Arc;
 
@@ -7,7 +7,7 @@ use indicatif::ProgressBar;
 
 use crate::output::Screen;
 
-/// A bar, and the listener that moves it.
+/// Returns a progress bar and the listener that updates it.
 #[must_use]
 pub fn shown(screen: &Screen) -> (ProgressBar, Arc<dyn Progress>) {
     let bar = screen.byte_bar();

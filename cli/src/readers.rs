@@ -1,5 +1,5 @@
-//! The points of the fleet that a verb reads. As long as it has them the fleet waits for it, with new keys and with
-//! deletions: so a verb that is interrupted gives them back before it ends, and says what its interruption means.
+//! Releases a command's read leases when it is interrupted, and prints its interrupt message. Key
+//! changes and deletions wait while a backup is leased.
 
 use std::sync::{Arc, Mutex, OnceLock, PoisonError, Weak};
 use std::time::Duration;
@@ -11,10 +11,10 @@ use crate::error::Result;
 use crate::output::Screen;
 use crate::signals;
 
-/// Whoever ends a verb is not kept longer than this by a fleet that does not answer.
+/// Maximum time to wait for the coordinators when releasing leases after an interrupt.
 const GIVING_BACK: Duration = Duration::from_secs(5);
 
-/// What is being read now.
+/// Tracks the backups that the command is currently reading.
 #[derive(Default)]
 pub(crate) struct Readers(Mutex<Option<Arc<Reading>>>);
 
@@ -25,10 +25,8 @@ struct Reading {
 }
 
 impl Readers {
-    /// From now on the point is given back when the verb is interrupted.
-    ///
-    /// # Errors
-    /// When the process cannot listen for signals.
+    /// Registers a backup whose lease is released on an interrupt. Fails if the signal handler
+    /// cannot be installed.
     pub(crate) fn add(&self, store: &SharedStore) -> Result<()> {
         let reading = self.listen()?;
         let mut stores = reading.stores.lock().unwrap_or_else(PoisonError::into_inner);
@@ -37,16 +35,13 @@ impl Readers {
         Ok(())
     }
 
-    /// From now on this is said when the verb is interrupted.
-    ///
-    /// # Errors
-    /// When the process cannot listen for signals.
+    /// Sets the message to print on an interrupt. Fails if the signal handler cannot be installed.
     pub(crate) fn say(&self, screen: Screen, words: &'static str) -> Result<()> {
         self.listen()?.last_words.get_or_init(|| (screen, words));
         Ok(())
     }
 
-    /// Whoever has nothing to give back or to say ends at once, as any program does.
+    /// Installs the signal handler on first use. Until then, signals have their default effect.
     fn listen(&self) -> Result<Arc<Reading>> {
         let mut listening = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         if let Some(reading) = &*listening {
@@ -61,7 +56,7 @@ impl Readers {
 
 async fn give_back(reading: &Reading) {
     if let Some((screen, words)) = reading.last_words.get() {
-        // Below a bar, and the terminal's `^C`.
+        // Start a new line after the progress bar and the terminal's `^C`.
         screen.note("");
         screen.note(words);
     }

@@ -1,7 +1,8 @@
-//! The fleet's recovery key as a person has it: shares, in files or typed, or a file with the whole
-//! seed. The one place where it is read, for every verb. What is rebuilt is compared with the
-//! fingerprint that its shares name before anybody gets it, and by [`Recovery::check`] with the one
-//! that a fleet or file names.
+//! Loads the recovery key for all commands, from shares (in files or typed) or from a file with the
+//! full seed.
+//!
+//! A reconstructed key is verified against the fingerprint in its shares before it is returned.
+//! [`Recovery::check`] verifies it against the fingerprint that a fleet or file expects.
 
 use std::path::{Path, PathBuf};
 
@@ -29,31 +30,28 @@ pub struct ShareArgs {
 }
 
 impl ShareArgs {
-    /// Whether any were given or are to be asked for.
+    /// Returns whether share files were passed or prompting was requested.
     #[must_use]
     pub fn are_given(&self) -> bool {
         self.shares || !self.share.is_empty()
     }
 }
 
-/// A recovery key at hand.
+/// A recovery key and its origin.
 pub struct Recovery {
     secret: RecoverySecret,
     origin: Origin,
 }
 
-/// Where it came from.
+/// The origin of a recovery key.
 enum Origin {
     File(PathBuf),
     Shares(ShareSet),
 }
 
 impl Recovery {
-    /// Reads the recovery key from a file with the whole seed, or rebuilds it from shares; `None`
-    /// where neither was given.
-    ///
-    /// # Errors
-    /// Which file or share is wrong, in what, and what to do.
+    /// Reads the recovery key from a seed file or reconstructs it from shares. Returns `None` if
+    /// neither was given.
     pub fn read(file: Option<&Path>, shares: &ShareArgs) -> Result<Option<Self>> {
         if let Some(path) = file {
             let secret = key_files::recovery_secret(path)?;
@@ -69,10 +67,8 @@ impl Recovery {
             .map(Some)
     }
 
-    /// Refuses a recovery key other than the one that `whose` is sealed to.
-    ///
-    /// # Errors
-    /// `WRONG_KEY`.
+    /// Returns `WRONG_KEY` unless the key's fingerprint is `expected`. `whose` names the encrypted
+    /// data in the message.
     pub fn check(&self, expected: KeyFingerprint, whose: &str) -> Result<()> {
         let found = self.secret.public().fingerprint();
         if found == expected {
@@ -96,20 +92,19 @@ impl Recovery {
         .with_remedy(self.other_key_remedy()))
     }
 
-    /// The key.
     #[must_use]
     pub const fn secret(&self) -> &RecoverySecret {
         &self.secret
     }
 
-    /// Gives the key up, with what to do should it turn out to be another one than is needed.
+    /// Returns the key and the remedy to show if it turns out to be the wrong one.
     #[must_use]
     pub fn into_parts(self) -> (RecoverySecret, &'static str) {
         let remedy = self.other_key_remedy();
         (self.secret, remedy)
     }
 
-    /// The set it was rebuilt from.
+    /// Returns the share set that the key was reconstructed from, if any.
     #[must_use]
     pub const fn set(&self) -> Option<&ShareSet> {
         match &self.origin {
@@ -129,7 +124,7 @@ impl Recovery {
     }
 }
 
-/// One share and where it was given, as a person knows it.
+/// A share and a description of where the user provided it.
 pub(crate) struct Given {
     pub(crate) share: RecoveryShare,
     pub(crate) place: String,
@@ -142,7 +137,8 @@ impl Given {
     }
 }
 
-/// A share among the arguments would stand in the list of processes; it is not repeated.
+/// Rejects a share passed directly as an argument, where it is visible in the process list. The
+/// error does not echo it.
 pub(crate) fn refuse_typed(path: &Path) -> Result<()> {
     let text = path.to_string_lossy();
     let begins = text.get(..8).is_some_and(|start| start.eq_ignore_ascii_case("srshare1"));
@@ -165,7 +161,7 @@ fn rebuild(given: &[Given]) -> Result<Recovery> {
     }
 }
 
-/// Which share is wrong, where it was given, and what to do.
+/// Converts a combine error into one that names the wrong share, its origin and a remedy.
 pub(crate) fn explain(error: &CombineError, places: &[&str]) -> CliError {
     let place = |at: usize| places.get(at).copied().unwrap_or("the last share");
     let (sentence, remedy) = match error {

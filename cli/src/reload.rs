@@ -1,5 +1,6 @@
-//! What a running server reads again when it is told to (SIGHUP): its log's file, its config, its certificate. Of the
-//! config nothing counts before the next start, and it says what that start would make of it.
+//! Handles SIGHUP in a running server: reopens the log file, validates the config and reloads the
+//! certificate. Config changes take effect only after a restart, so the handler logs whether that
+//! restart would succeed.
 
 use std::path::PathBuf;
 
@@ -8,7 +9,8 @@ use proto::input_file::InputLimit;
 use crate::error::Result;
 use crate::log_file::{self, Reopened};
 
-/// A function that does all of it. `config` is the file that the server runs by, `check` reads it as a start does.
+/// Returns the reload handler. `config` is the server's config file, and `check` validates it as
+/// startup does.
 pub fn of(
     config: Option<PathBuf>,
     check: impl Fn() -> Result<()> + Send + 'static,

@@ -48,7 +48,7 @@ impl ClusterArgs {
         self.cluster_name.as_deref().or(self.cluster.as_deref())
     }
 
-    /// The names of the chosen clusters, or `None` if all are chosen.
+    /// Returns the names of the selected clusters, or `None` if all are selected.
     pub(crate) async fn names(
         &self,
         client: &FleetClient,
@@ -70,7 +70,7 @@ impl ClusterArgs {
     }
 }
 
-/// The error for a name that no cluster has.
+/// Returns the error for an unknown cluster name.
 pub(crate) fn unknown_cluster(name: &str) -> CliError {
     CliError::new(Code::ClusterNotFound, format!("cluster {name:?} not found"))
 }

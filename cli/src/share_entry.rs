@@ -1,5 +1,5 @@
-//! Shares that are typed or piped in: hidden on a terminal, each checked as soon as it is there, so
-//! that a slip is corrected at once; otherwise one on each line of standard input.
+//! Reads recovery key shares from the terminal or a pipe. Terminal input is hidden, and each share
+//! is validated immediately so that typos can be corrected. Piped input has one share per line.
 
 use std::fs::File;
 use std::io::{ErrorKind, IsTerminal};
@@ -16,23 +16,18 @@ use crate::error::{CliError, Result};
 use crate::key_files::damaged_share;
 use crate::recovery::{Given, explain};
 
-/// Slips in a row before a person is sent to look at the paper.
+/// Number of consecutive invalid entries after which the prompt gives up.
 pub(crate) const SLIPS_MAX: u32 = 5;
-/// More than all shares of the largest set, with comments.
+/// Exceeds the size of the largest share set, including comments.
 const INPUT_LIMIT: InputLimit = InputLimit::new(64 << 10, "a list of shares");
 
-/// Asks for shares until there are as many as rebuild the key.
-///
-/// # Errors
-/// When what was given is no share, or does not go together.
+/// Prompts for shares until the threshold is reached, or reads them from a pipe. Fails on invalid
+/// or conflicting shares.
 pub(crate) fn ask() -> Result<Vec<Given>> {
     if std::io::stdin().is_terminal() { ask_person(None) } else { read_lines() }
 }
 
-/// Asks for one share.
-///
-/// # Errors
-/// When what was given is no share.
+/// Reads exactly one share.
 pub(crate) fn ask_one() -> Result<Given> {
     let given = if std::io::stdin().is_terminal() { ask_person(Some(1))? } else { read_lines()? };
     let mut given = given.into_iter();
@@ -44,8 +39,8 @@ pub(crate) fn ask_one() -> Result<Given> {
     }
 }
 
-/// The terminal, echoing nothing until this is dropped: also not what is typed or pasted between
-/// two questions, or before the first one is read.
+/// Disables terminal echo until dropped. This also hides text that is typed or pasted before or
+/// between prompts.
 pub(crate) struct Unseen {
     terminal: File,
     before: Termios,
@@ -64,12 +59,12 @@ impl Unseen {
 
 impl Drop for Unseen {
     fn drop(&mut self) {
-        // A terminal that is gone needs no echo.
+        // Ignore the error if the terminal is gone.
         let _ = tcsetattr(&self.terminal, OptionalActions::Now, &self.before);
     }
 }
 
-/// An empty line ends it.
+/// Prompts for shares on the terminal. An empty line ends the input.
 fn ask_person(wanted: Option<usize>) -> Result<Vec<Given>> {
     let _unseen = Unseen::begin().map_err(|error| unreadable("the terminal", &error))?;
     let mut given: Vec<Given> = Vec::new();
@@ -122,7 +117,8 @@ fn understand(text: &str, place: String, given: &[Given]) -> Result<Given> {
     Ok(Given { share, place })
 }
 
-/// One share on each line; empty lines and comments mean nothing, so that files can be piped in.
+/// Reads one share per line. Blank lines and comments are ignored, so that share files can be piped
+/// in.
 fn read_lines() -> Result<Vec<Given>> {
     let text = read_input()?;
     let text = file_text(&text).map(Zeroizing::new).ok_or_else(|| {
@@ -142,7 +138,7 @@ fn read_lines() -> Result<Vec<Given>> {
     Ok(given)
 }
 
-/// Read without the standard library's buffer, which would keep a copy.
+/// Reads standard input without the standard library's buffer, which would keep a copy.
 fn read_input() -> Result<Zeroizing<Vec<u8>>> {
     let failed = |error: &std::io::Error| unreadable("standard input", error);
     let input = std::io::stdin().as_fd().try_clone_to_owned().map_err(|error| failed(&error))?;

@@ -1,6 +1,8 @@
-//! What a server does at signals. None that a service meets in its life ends it without a word: it ends in order when
-//! it is asked to, at once when it is asked again, and looks at its files anew when it is told to. A person's program
-//! ends as any other, after what it has to do before.
+//! Signal handling.
+//!
+//! Servers shut down gracefully on the first termination signal, exit immediately on a second one,
+//! and reload on SIGHUP. No routine signal terminates a server silently. CLI commands run their
+//! cleanup and then terminate by the signal.
 
 use std::time::{Duration, Instant};
 
@@ -14,19 +16,20 @@ use tokio_util::sync::CancellationToken;
 
 use crate::error::{CliError, Result};
 
-/// Some programs send the same signal twice (`timeout`: to its child, and to its group): within this time it is one.
+/// Signals within this window count as one. Some programs send a signal twice: `timeout` signals
+/// both its child and the process group.
 const TWICE: Duration = Duration::from_secs(1);
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Meaning {
     End,
-    /// A closed terminal, log rotation, a reload.
+    /// Reload, after a closed terminal, log rotation or an explicit request.
     Reread,
-    /// A program that does not listen would end.
+    /// Log and ignore a signal whose default action is to terminate.
     Nothing,
 }
 
-/// All that end a process which does not listen, but for those that tell of its own faults.
+/// The signals that terminate a process by default, except those that report its own faults.
 const MEANINGS: [(Signal, &str, Meaning); 13] = [
     (Signal::TERM, "SIGTERM", Meaning::End),
     (Signal::INT, "SIGINT", Meaning::End),
@@ -40,11 +43,11 @@ const MEANINGS: [(Signal, &str, Meaning); 13] = [
     (Signal::PROF, "SIGPROF", Meaning::Nothing),
     (Signal::IO, "SIGIO", Meaning::Nothing),
     (Signal::XCPU, "SIGXCPU", Meaning::Nothing),
-    // The write that was too long fails, and says so.
+    // The oversized write fails with an error instead.
     (Signal::XFSZ, "SIGXFSZ", Meaning::Nothing),
 ];
 
-/// How a server learns that it is to end.
+/// A server's shutdown notifications.
 #[derive(Debug, Clone)]
 pub struct Ending {
     in_order: CancellationToken,
@@ -52,17 +55,14 @@ pub struct Ending {
 }
 
 impl Ending {
-    /// Cancelled when the server is to end in order.
+    /// Returns the token that is canceled when a graceful shutdown starts.
     #[must_use]
     pub fn token(&self) -> CancellationToken {
         self.in_order.clone()
     }
 
-    /// Runs a server to its end, or until it was asked to end a second time. What it acknowledged is on its disk at
-    /// each moment.
-    ///
-    /// # Errors
-    /// Those of the server.
+    /// Runs a server until it exits or a second shutdown signal arrives. Exiting early is safe,
+    /// because acknowledged data is always on disk.
     pub async fn of<E>(
         &self,
         server: impl Future<Output = std::result::Result<(), E>>,
@@ -78,11 +78,10 @@ impl Ending {
     }
 }
 
-/// Listens to all of them from now on. `reread` has the server look at its files anew. It also ends with standard
-/// input where `with_stdin`: when started by `dev`, that comes even if `dev` itself was killed.
+/// Installs a server's signal handlers. `reread` is called on a reload signal.
 ///
-/// # Errors
-/// When the process cannot listen for signals.
+/// With `with_stdin`, EOF on standard input also starts a shutdown. This stops the children of
+/// `dev` even if `dev` is killed.
 pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<Ending> {
     let mut heard = hear(&MEANINGS)?;
     let ending = Ending { in_order: CancellationToken::new(), at_once: CancellationToken::new() };
@@ -128,10 +127,7 @@ pub fn listen(with_stdin: bool, reread: impl Fn() + Send + 'static) -> Result<En
     Ok(ending)
 }
 
-/// A token that is cancelled when a person's program should end, also with its terminal.
-///
-/// # Errors
-/// When the process cannot listen for signals.
+/// Returns a token that is canceled on SIGTERM, SIGINT or SIGHUP.
 pub fn interrupted() -> Result<CancellationToken> {
     let ends = MEANINGS.map(|(signal, name, _)| (signal, name, Meaning::End));
     let ends: Vec<_> = ends.into_iter().filter(|(_, name, _)| INTERRUPTS.contains(name)).collect();
@@ -143,7 +139,7 @@ pub fn interrupted() -> Result<CancellationToken> {
             tracing::info!(reason, "shutting down");
         }
         cancelled.cancel();
-        // Those that come later are heard, and change nothing.
+        // Drain and ignore later signals.
         while heard.recv().await.is_some() {}
     });
     Ok(token)
@@ -151,11 +147,8 @@ pub fn interrupted() -> Result<CancellationToken> {
 
 const INTERRUPTS: [&str; 3] = ["SIGTERM", "SIGINT", "SIGHUP"];
 
-/// Has a person's program do this first when it is interrupted. Then it ends by that signal, as one that does not
-/// listen; at a second one it ends at once.
-///
-/// # Errors
-/// When the process cannot listen for signals.
+/// Runs `last` when the command is interrupted, then terminates by the same signal. A second signal
+/// terminates it immediately.
 pub(crate) fn before_interrupted(last: impl Future<Output = ()> + Send + 'static) -> Result<()> {
     let ignored = ignored();
     let is_heard = |(signal, name, _): &(Signal, &str, Meaning)| {
@@ -181,13 +174,14 @@ pub(crate) fn before_interrupted(last: impl Future<Output = ()> + Send + 'static
             () = again => {}
         }
         let signal = ends.iter().find(|(_, of, _)| *of == name).map(|(signal, _, _)| signal);
-        // It comes back only from a signal that it does not know.
+        // This returns only for an unknown signal.
         let _ = signal.map(|signal| emulate_default_handler(signal.as_raw()));
     });
     Ok(())
 }
 
-/// The signals that whoever started this program has it ignore, as `nohup` does: bit 0 is the first.
+/// Returns the mask of signals that the parent set to be ignored, as `nohup` does. Bit 0 is
+/// signal 1.
 fn ignored() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
     let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));

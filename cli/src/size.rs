@@ -1,10 +1,7 @@
-//! Sizes and rates as people write them: `64`, `512KiB`, `16MiB`, `1GB`. Binary units count by
-//! 1024, decimal ones by 1000.
+//! Parses sizes and rates such as `64`, `512KiB`, `16MiB` and `1GB`. Binary units are powers of
+//! 1024, and decimal units are powers of 1000.
 
-/// Parses a number of bytes.
-///
-/// # Errors
-/// A sentence that says what is expected.
+/// Parses a size in bytes. The error describes the expected format.
 pub fn parse(text: &str) -> Result<u64, String> {
     let wrong = || {
         format!(

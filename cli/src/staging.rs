@@ -1,5 +1,5 @@
-//! Makes a directory of files that is there whole or not at all: everything is written beside its
-//! place first, and what says that it is whole comes last.
+//! Creates a directory atomically. Files are written to a staging directory first, and the entry
+//! that marks the directory as complete is moved into place last.
 
 use std::path::{Path, PathBuf};
 
@@ -9,31 +9,28 @@ use proto_types::Code;
 use crate::error::{CliError, Result};
 use crate::private_file;
 
-/// What lies in a new file system by itself.
+/// Created automatically in a new file system, so it does not count as content.
 const LOST_AND_FOUND: &str = "lost+found";
 
-/// A directory in the making.
+/// A directory that is being staged.
 pub struct Staging {
     partial: PathBuf,
     target: PathBuf,
-    /// The entry that says the directory is whole.
+    /// The entry that marks the directory as complete.
     last: &'static str,
     keeps: bool,
 }
 
 impl Staging {
-    /// Begins a directory at `target`, which must be absent or empty. What an interrupted run left
-    /// half made is taken away.
-    ///
-    /// # Errors
-    /// `ALREADY_EXISTS` when there is something; otherwise when nothing can be made there.
+    /// Starts staging `target`, removing leftovers from an interrupted run. Returns
+    /// `ALREADY_EXISTS` unless `target` is absent or empty.
     pub fn begin(target: &Path, last: &'static str) -> Result<Self> {
         let name = target.file_name().map(|name| name.to_string_lossy().into_owned());
         let name = name.ok_or_else(|| {
             CliError::usage(format!("{} is not a valid directory name", shown::path(target)))
         })?;
-        // Beside it, so that it can be renamed as a whole; inside what is there already, which may
-        // be a mount and not ours to replace.
+        // Stage next to a new target, so that one rename completes it. Stage inside an existing
+        // target, which may be a mount point that cannot be replaced.
         let partial = match target.symlink_metadata() {
             Ok(_) => target.join(format!(".{last}.partial")),
             Err(_) => target.with_file_name(format!(".{name}.partial")),
@@ -45,10 +42,8 @@ impl Staging {
         Ok(staging)
     }
 
-    /// Begins, or goes on with, a directory inside `target` that stays when this is not finished.
-    ///
-    /// # Errors
-    /// As [`Staging::begin`].
+    /// Starts or resumes staging inside `target`. Unlike with [`Staging::begin`], staged files
+    /// survive if staging is not finished.
     pub fn resume(target: &Path, last: &'static str) -> Result<Self> {
         private_file::make_directory(target)?;
         let partial = target.join(format!(".{last}.partial"));
@@ -58,10 +53,8 @@ impl Staging {
         Ok(staging)
     }
 
-    /// Finishes what an interrupted run had wholly made inside `target`, if anything.
-    ///
-    /// # Errors
-    /// As [`Staging::finish`].
+    /// Finishes an interrupted run that had fully staged its files inside `target`, if there is
+    /// one.
     pub fn recover(target: &Path, last: &'static str) -> Result<()> {
         let partial = target.join(format!(".{last}.partial"));
         if !partial.join(last).exists() {
@@ -70,10 +63,7 @@ impl Staging {
         Self { partial, target: target.to_owned(), last, keeps: true }.finish()
     }
 
-    /// Takes everything away but these entries.
-    ///
-    /// # Errors
-    /// When it cannot.
+    /// Removes all staged entries except `kept`.
     pub fn clear_but(&self, kept: &[&str]) -> Result<()> {
         let failed = |error: &std::io::Error| CliError::io("clear", &self.partial, error);
         for name in entries(&self.partial).map_err(|error| failed(&error))? {
@@ -91,16 +81,15 @@ impl Staging {
         Ok(())
     }
 
-    /// Where to write. Names that begin with a dot stay here and end with it.
+    /// Returns the directory to write to. When staging inside the target, dotfiles are discarded on
+    /// completion.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.partial
     }
 
-    /// Puts everything in its place, durable when this returns.
-    ///
-    /// # Errors
-    /// When something came into its place meanwhile, or a file system fails.
+    /// Moves the staged files into place and syncs the directories. Fails if a target path has been
+    /// created in the meantime.
     pub fn finish(mut self) -> Result<()> {
         let failed = |error: &std::io::Error, path: &Path| CliError::io("write", path, error);
         sync(&self.partial).map_err(|error| failed(&error, &self.partial))?;
@@ -159,7 +148,7 @@ impl Staging {
 impl Drop for Staging {
     fn drop(&mut self) {
         if !self.keeps {
-            // What stays is taken away by the next try.
+            // The next attempt removes any leftovers.
             let _ = std::fs::remove_dir_all(&self.partial);
         }
     }
@@ -200,14 +189,14 @@ mod tests {
         assert!(!target.exists());
         drop(staging);
         assert_eq!(names(root.path()), [""; 0]);
-        // An interrupted run is nobody's.
+        // Leftovers from an interrupted run are discarded.
         std::fs::create_dir(root.path().join(".new.partial")).unwrap();
         std::fs::write(root.path().join(".new.partial/old"), "").unwrap();
         let staging = Staging::begin(&target, "last").unwrap();
         private_file::create(&staging.path().join("last"), b"1").unwrap();
         staging.finish().unwrap();
         assert_eq!((names(root.path()), names(&target)), (vec!["new".into()], vec!["last".into()]));
-        // What exists is never touched.
+        // Existing content is never modified.
         let refused = Staging::begin(&target, "last").err().unwrap();
         assert_eq!(refused.code(), Code::AlreadyExists);
         assert_eq!(names(&target), ["last"]);
@@ -236,13 +225,13 @@ mod tests {
         staging.clear_but(&[".key"]).unwrap();
         assert_eq!(names(staging.path()), [".key"]);
         private_file::make_directory(&staging.path().join("tls")).unwrap();
-        // Nothing is moved before all is made.
+        // Nothing is moved until staging is complete.
         drop(staging);
         Staging::recover(&target, "last").unwrap();
         assert_eq!(names(&target), [".last.partial"]);
         let staging = Staging::resume(&target, "last").unwrap();
         private_file::create(&staging.path().join("last"), b"1").unwrap();
-        // Interrupted in the middle of moving.
+        // Simulate an interruption in the middle of the move.
         std::fs::rename(staging.path().join("tls"), target.join("tls")).unwrap();
         drop(staging);
         Staging::recover(&target, "last").unwrap();

@@ -1,5 +1,5 @@
-//! What the options of each verb take: a cluster, a point, or a kind of file. Completion offers by it, and advice
-//! looks by it at what was given.
+//! Classifies each command's arguments by the kind of value they take: a cluster, a backup, a
+//! finding or a file. Shell completion and error hints use this.
 
 use std::ffi::OsString;
 
@@ -7,29 +7,29 @@ use clap::{Arg, ArgMatches, Command};
 
 use crate::file_kind::FileKind;
 
-/// What a value of an option is.
+/// The kind of value that an argument takes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Takes {
-    /// The name of a cluster that is there.
+    /// The name of an existing cluster.
     Cluster,
-    /// `CLUSTER@NUMBER`.
+    /// A backup ID, `CLUSTER@NUMBER`.
     Point,
-    /// A finding's kind.
+    /// A finding kind.
     Finding,
-    /// That, or an error code.
+    /// A finding kind or an error code.
     FindingOrCode,
-    /// A file that is read, of one of these kinds: the first is what people are told.
+    /// An input file of one of these kinds. Messages name the first kind.
     File(&'static [FileKind]),
 }
 
-/// What an option of a verb takes, as `backup show` and `kek`. Files of Vault, Consul and NeuVector are told
-/// apart by those who read them.
+/// Returns the value kind of a command's argument, such as `kek` of `backup show`. Vault, Consul
+/// and NeuVector files are classified by the code that reads them.
 pub(crate) fn of(verb: &str, option: &Arg) -> Option<Takes> {
     use FileKind as K;
     let group = verb.split(' ').next().unwrap_or_default();
     let file = |kinds| Some(Takes::File(kinds));
     match (group, verb, option.get_id().as_str()) {
-        // Of clusters that are not there yet.
+        // These name clusters that do not exist yet.
         (_, "cluster register" | "cluster enroll", "name")
         | (_, "cluster approve" | "cluster reject", "cluster") => None,
         (_, "backup export", "cluster") | (_, _, "point") => Some(Takes::Point),
@@ -62,17 +62,17 @@ pub(crate) fn of(verb: &str, option: &Arg) -> Option<Takes> {
     }
 }
 
-/// An option of the verb that runs.
+/// An argument of the running command, with its values.
 #[derive(Debug, Clone)]
 pub(crate) struct Given {
-    /// As `--kek`; none for what stands by its place.
+    /// The flag, such as `--kek`, or `None` for a positional argument.
     pub(crate) option: Option<String>,
     pub(crate) takes: Takes,
-    /// None where it was not given.
+    /// Empty if the argument was not passed.
     pub(crate) values: Vec<OsString>,
 }
 
-/// The options of the verb that a command line names, of which it is known what they take.
+/// Returns the invoked command's arguments that have a known value kind.
 pub(crate) fn given(mut command: &Command, mut matches: &ArgMatches) -> Vec<Given> {
     let mut words = Vec::new();
     while let Some((word, inner)) = matches.subcommand()

@@ -1,5 +1,4 @@
-//! The log: text for people or JSON for programs, on standard error. Metrics belong to the
-//! servers themselves.
+//! Sets up text or JSON logging to standard error. Metrics are implemented in the servers.
 
 use tracing_subscriber::EnvFilter;
 use tracing_subscriber::filter::{LevelFilter, ParseError};
@@ -8,11 +7,10 @@ use crate::args::LogFormat;
 use crate::error::{CliError, Result};
 use crate::log_file::{self, Log};
 
-/// What a person asks for is about our own events: the Raft library warns of a peer that is away several times a
-/// second.
+/// Silences openraft, which warns about an unreachable peer several times per second.
 const QUIET: &str = "openraft=error";
 
-/// What an event may come from: our own packages, and libraries that say something of connections.
+/// Known log targets: strongroom's crates and the libraries that log about connections.
 const SOURCES: [&str; 18] = [
     "agent",
     "bundle",
@@ -34,10 +32,8 @@ const SOURCES: [&str; 18] = [
     "object_store",
 ];
 
-/// Starts the log. `filter` is the person's wish, `usual` what holds without one.
-///
-/// # Errors
-/// When the filter makes no sense.
+/// Initializes logging with the user's `filter`, or with `usual` if there is none. Fails if the
+/// filter is invalid.
 pub fn start(format: LogFormat, filter: Option<&str>, usual: &str) -> Result<()> {
     let filter = read(filter.unwrap_or(usual)).map_err(|error| {
         CliError::usage(format!("invalid --log-level {:?}: {error}", filter.unwrap_or(usual)))
@@ -50,7 +46,8 @@ pub fn start(format: LogFormat, filter: Option<&str>, usual: &str) -> Result<()>
         .with_env_filter(filter)
         .with_writer(|| Log)
         .with_ansi(crate::output::color::is_enabled(&std::io::stderr()))
-        // It would be told on standard error, which is what failed; and that ends the program.
+        // Write errors would be printed to standard error, which has just failed, and that would
+        // panic.
         .log_internal_errors(false);
     match format {
         LogFormat::Text => builder.with_target(false).init(),
@@ -60,12 +57,12 @@ pub fn start(format: LogFormat, filter: Option<&str>, usual: &str) -> Result<()>
     Ok(())
 }
 
-/// The filter that a person wrote. A single word that is not a log level is the name of a source, of which all is
-/// told, and nothing of the others: one that no source has would end the log.
+/// Parses a user's log filter. A bare word that is not a level selects only that target, so an
+/// unknown word is rejected instead of silencing the log.
 fn read(text: &str) -> std::result::Result<EnvFilter, String> {
     let parts = text.split(',').map(str::trim).map(|part| {
         let is_word = !part.is_empty() && !part.contains(['=', '[', ':']);
-        // As syslog, Python and others call it.
+        // Accept the name that syslog and Python use.
         if part.eq_ignore_ascii_case("warning") {
             Ok("warn")
         } else if is_word && part.parse::<LevelFilter>().is_err() && !SOURCES.contains(&part) {
@@ -78,7 +75,8 @@ fn read(text: &str) -> std::result::Result<EnvFilter, String> {
     wanted(&text).map_err(|error| error.to_string())
 }
 
-/// The filter, in which libraries are quiet unless it names them or asks for more than usual.
+/// Builds the filter. openraft stays quiet unless the filter names it or enables a level more
+/// verbose than `info`.
 fn wanted(text: &str) -> std::result::Result<EnvFilter, ParseError> {
     let filter = EnvFilter::try_new(text)?;
     if filter.max_level_hint().is_none_or(|most| most > LevelFilter::INFO) {
@@ -87,7 +85,7 @@ fn wanted(text: &str) -> std::result::Result<EnvFilter, ParseError> {
     EnvFilter::try_new(format!("{QUIET},{text}"))
 }
 
-/// A panic is a bug of ours: it becomes one line of the log, not a dump on somebody's terminal.
+/// Installs a panic hook that logs a panic as a single line.
 fn report_panics() {
     std::panic::set_hook(Box::new(|info| {
         let place = info.location().map(ToString::to_string).unwrap_or_default();

@@ -1,13 +1,14 @@
-//! The next command for a directory that was just made: by its unit of `deploy/systemd`, where that is what runs it.
+//! Suggests the command that starts a newly configured server, using its `deploy/systemd` unit
+//! where that applies.
 
 use std::path::Path;
 
 use ::agent::shown;
 
-/// Where the units have the directories of coordinators and agents.
+/// Parent of the coordinator and agent directories that the systemd units use.
 const HOME: &str = "/var/lib/strongroom";
 
-/// A server that units run.
+/// A server that has a systemd unit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Server {
     /// `strongroom-coordinator`
@@ -24,16 +25,16 @@ impl Server {
         }
     }
 
-    /// Where its unit has its directory.
+    /// Returns the directory that the server's unit uses.
     #[must_use]
     pub fn directory(self) -> String {
         format!("{HOME}/{}", self.name())
     }
 
-    /// How to start it with this config.
+    /// Returns the command that starts the server with `config`.
     #[must_use]
     pub fn start(self, config: &Path) -> String {
-        // As sd_booted(3) finds out.
+        // The same check as sd_booted(3).
         self.start_on(config, Path::new("/run/systemd/system").is_dir())
     }
 

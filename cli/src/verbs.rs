@@ -1,5 +1,5 @@
-//! The operator's verbs, one file per group. Each holds its arguments, what it asks the other
-//! packages to do, and what it prints.
+//! The CLI commands, with one module per command group. Each module defines its arguments, calls
+//! into the other crates and prints the result.
 
 pub mod about;
 pub mod agent;

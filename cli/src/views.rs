@@ -1,5 +1,7 @@
-//! What verbs print: one struct per thing, its JSON form (stable, described in `docs/reference/json.md`)
-//! and its lines for people. Converted from the protocol's messages here and nowhere else.
+//! Output types for CLI commands.
+//!
+//! Each view has a stable JSON form, described in `docs/reference/json.md`, and a text form.
+//! Protocol messages are converted to views only in this module.
 
 mod audit;
 mod cluster;
@@ -22,7 +24,8 @@ use crate::error::Result;
 use crate::output::Screen;
 use crate::when;
 
-/// Like [`Screen::show`], with warnings. They follow a table, so that a long one cannot scroll them away.
+/// Like [`Screen::show`], but also prints warnings. In text output they come last, so that a long
+/// table cannot scroll them off the screen.
 pub(crate) fn show_with_warnings<T: Serialize>(
     screen: &Screen,
     value: &T,
@@ -37,7 +40,7 @@ pub(crate) fn show_with_warnings<T: Serialize>(
     screen.text(&text(value)).map(|()| warn())
 }
 
-/// Hexadecimal of an id's bytes; empty bytes mean "none".
+/// Hex-encodes an ID, or returns `None` if it is empty.
 fn id(bytes: &[u8]) -> Option<String> {
     if bytes.is_empty() { None } else { Some(hex::encode(bytes)) }
 }
@@ -46,7 +49,7 @@ pub(crate) fn time(millis: u64) -> String {
     when::rfc3339(LogTime::from_millis(millis))
 }
 
-/// A moment that a view has for programs, as tables have it.
+/// Converts an RFC 3339 timestamp to the local time format used in tables.
 pub(crate) fn local(time: &str, zone: &jiff::tz::TimeZone) -> String {
     let millis = time.parse::<jiff::Timestamp>().ok().map(|time| time.as_millisecond());
     match millis.and_then(|millis| u64::try_from(millis).ok()) {

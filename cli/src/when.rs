@@ -1,4 +1,4 @@
-//! Moments and lengths of time as people write them and as tables and programs get them.
+//! Parsing and formatting of timestamps and durations for flags, tables and JSON.
 
 mod moment;
 mod words;
@@ -9,15 +9,15 @@ use proto_types::LogTime;
 
 pub use moment::{Moment, Sense, read};
 
-/// The present in the zone of this machine, or of `TZ`.
+/// Returns the current time in the time zone of `TZ` or of this machine.
 #[must_use]
 pub fn present(tz: Option<&str>) -> Zoned {
     let now = Zoned::now();
     tz.and_then(without_rules).map_or(now.clone(), |zone| now.with_time_zone(zone))
 }
 
-/// A zone as old Unixes have it, `CET-1CEST`: with a summer time, and no word on when it is. The C library
-/// has rules for that, and `date` goes by them.
+/// Parses a legacy `TZ` value such as `CET-1CEST`, which names a daylight saving time but has no
+/// transition rules. Applies the C library's default rules, as `date` does.
 fn without_rules(tz: &str) -> Option<TimeZone> {
     if TimeZone::get(tz).is_ok() {
         return None;
@@ -25,16 +25,13 @@ fn without_rules(tz: &str) -> Option<TimeZone> {
     TimeZone::posix(&format!("{tz},M3.2.0,M11.1.0")).ok()
 }
 
-/// Parses a length of time as people write it (`90s`, `2h`, `7d`), in milliseconds.
-///
-/// # Errors
-/// A sentence that says what is expected.
+/// Parses a duration (`90s`, `2h`, `7d`) and returns milliseconds.
 pub fn length_ms(text: &str) -> Result<u64, String> {
     let wrong =
         || format!("invalid duration {text:?}: expected at least 1s, such as 90m, 1h30m or 7d");
     let span: Span = text.trim().parse().map_err(|_| wrong())?;
     let total = span.total((jiff::Unit::Millisecond, jiff::SpanRelativeTo::days_are_24_hours()));
-    // Whole seconds at least, and far from where a float is not exact.
+    // Require at least one second, and stay well within the range in which `f64` is exact.
     match total {
         Ok(total) if (1000.0..1e14).contains(&total) => {
             #[allow(clippy::cast_possible_truncation, clippy::cast_sign_loss)]
@@ -45,17 +42,15 @@ pub fn length_ms(text: &str) -> Result<u64, String> {
     }
 }
 
-/// Parses a duration (`90s`, `1h30m`) or a plain number of seconds, and returns seconds. Zero is allowed.
-///
-/// # Errors
-/// A message that names the expected format.
+/// Parses a duration (`90s`, `1h30m`) or a plain number of seconds, and returns seconds. Zero is
+/// allowed.
 pub fn seconds(text: &str) -> Result<u64, String> {
     let is_zero = text.parse::<Span>().is_ok_and(|span| span.is_zero());
     let plain = text.parse().ok().or(is_zero.then_some(0));
     plain.map_or_else(|| length_ms(text).map(|millis| millis.div_ceil(1000)), Ok)
 }
 
-/// A moment for tables, in local time.
+/// Formats a timestamp in local time, for tables.
 #[must_use]
 pub fn local(time: LogTime, zone: &TimeZone) -> String {
     match timestamp(time) {
@@ -64,7 +59,7 @@ pub fn local(time: LogTime, zone: &TimeZone) -> String {
     }
 }
 
-/// A moment for JSON: RFC 3339 in UTC with milliseconds.
+/// Formats a timestamp for JSON: RFC 3339 in UTC with milliseconds.
 #[must_use]
 pub fn rfc3339(time: LogTime) -> String {
     match timestamp(time) {
@@ -79,7 +74,7 @@ fn timestamp(time: LogTime) -> Option<Timestamp> {
     Timestamp::from_millisecond(i64::try_from(time.as_millis()).ok()?).ok()
 }
 
-/// How long ago, in the largest unit that fits.
+/// Formats the time elapsed between `then` and `now` in the largest suitable unit.
 #[must_use]
 pub fn age(then: LogTime, now: LogTime) -> String {
     let seconds = now.millis_since(then) / 1000;

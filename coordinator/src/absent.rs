@@ -1,5 +1,7 @@
-//! Tells people of bundles that points need and no coordinator has: after a restore from a snapshot
-//! without them, or when every copy was lost. Such points are kept, and cannot be restored.
+//! Raises a finding for required bundles that no coordinator has.
+//!
+//! This happens after a restore from a snapshot without bundles, or when every copy is lost. The
+//! affected backups are kept but cannot be restored.
 
 use std::collections::BTreeSet;
 
@@ -7,18 +9,20 @@ use coordinator_core::finding_kinds::BUNDLES_ABSENT;
 use coordinator_core::{Command, State, Topic};
 use proto_types::{BundleId, count};
 
-/// Points that the finding names.
+/// Maximum number of backups that the finding lists.
 const NAMED_MAX: usize = 10;
 
-/// What the leader remembers from one look to the next.
+/// The leader's state between checks for missing bundles.
 #[derive(Debug, Default)]
 pub(crate) struct AbsentWatch {
     last: usize,
 }
 
 impl AbsentWatch {
-    /// What to propose, if anything. Coordinators say moments after a change what they hold: only
-    /// what stands for two looks is told.
+    /// Returns the command that raises or clears the finding, if one is needed.
+    ///
+    /// Coordinators report their bundles shortly after a change, so the finding is raised only when
+    /// two consecutive checks see the same count.
     pub(crate) fn look(&mut self, state: &State) -> Option<Command> {
         let finding = Topic::of_fleet(&BUNDLES_ABSENT);
         let absent = state.absent_bundles();
@@ -41,7 +45,7 @@ impl AbsentWatch {
     }
 }
 
-/// The points that need any of these, as people name them: newest first of each cluster.
+/// Returns the IDs of the backups that need any of these bundles, newest first within each cluster.
 fn lacking(state: &State, absent: &BTreeSet<BundleId>) -> Vec<String> {
     let mut names = Vec::new();
     for cluster in state.clusters() {
@@ -54,7 +58,7 @@ fn lacking(state: &State, absent: &BTreeSet<BundleId>) -> Vec<String> {
     names
 }
 
-/// The first of them, and how many more there are.
+/// Formats the first few backup IDs, followed by the number of remaining ones.
 fn named(points: &[String]) -> String {
     let shown = points.len().min(NAMED_MAX);
     let mut text = points[..shown].join(", ");

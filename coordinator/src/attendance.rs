@@ -1,9 +1,11 @@
-//! Which agents run, as they say every few seconds, and which one may act where several run from copies of
-//! one directory: a cloned machine, a volume put back elsewhere, a second replica. The one that acts goes on
-//! as long as it is heard from. A process that was started anew in the place of one that ended takes over
-//! what that one was: its directory is locked, so the other cannot run.
+//! Tracks agent heartbeats and selects the active agent among duplicates.
 //!
-//! Each coordinator remembers what it heard, in memory only, and asks the others where it matters.
+//! Agents send a heartbeat every few seconds. Several can run from copies of one directory, for
+//! example on a cloned machine, a volume restored elsewhere or a second replica. The active agent
+//! stays active as long as its heartbeats arrive. A process restarted in the same place inherits
+//! its predecessor's status, because the directory lock prevents both from running.
+//!
+//! Each coordinator keeps heartbeats only in memory and queries its peers when necessary.
 
 use std::cmp::Reverse;
 use std::collections::HashMap;
@@ -12,29 +14,30 @@ use std::sync::{Mutex, PoisonError};
 use proto::v1::{AgentProcess, HeardAgent};
 use proto_types::ClusterId;
 
-/// Who has said nothing for so long has ended, or its machine stands still: three words and a coordinator
-/// that went away.
+/// Time without a heartbeat after which an agent counts as stopped or suspended. It allows for
+/// three heartbeats and one unavailable coordinator.
 pub(crate) const SILENT_MS: u64 = 20_000;
-/// Who is silent for so long is forgotten.
+/// Time without a heartbeat after which an agent is forgotten.
 const FORGOTTEN_MS: u64 = 600_000;
-/// Copies of one directory that are remembered. A cluster has one agent, or two by mistake.
+/// Maximum number of directory copies tracked per cluster. A cluster has one agent, or two by
+/// mistake.
 const PLACES_MAX: usize = 16;
-/// The other coordinators are asked at least so often.
+/// Maximum interval between queries to the other coordinators.
 const GATHER_MS: u64 = 30_000;
 
-/// What agents said to this coordinator.
+/// The latest agent heartbeats that this coordinator received, by cluster.
 #[derive(Default)]
 pub(crate) struct Attendance(Mutex<HashMap<ClusterId, Vec<Heard>>>);
 
 struct Heard {
     agent: HeardAgent,
     at_ms: u64,
-    /// When the other coordinators were last asked for it.
+    /// Time of the last query to the other coordinators for this agent.
     gathered_ms: u64,
 }
 
 impl Attendance {
-    /// Notes what an agent said just now.
+    /// Records a heartbeat received at `now_ms`.
     pub(crate) fn note(&self, cluster: ClusterId, agent: HeardAgent, now_ms: u64, gathered: bool) {
         let mut all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let heard = all.entry(cluster).or_default();
@@ -52,7 +55,7 @@ impl Attendance {
         heard.push(Heard { agent, at_ms: now_ms, gathered_ms });
     }
 
-    /// Whom this coordinator heard of a cluster.
+    /// Returns the agents of a cluster from which this coordinator has received heartbeats.
     pub(crate) fn of(&self, cluster: ClusterId, now_ms: u64) -> Vec<HeardAgent> {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let heard = all.get(&cluster).into_iter().flatten();
@@ -63,7 +66,7 @@ impl Attendance {
         told.collect()
     }
 
-    /// Whether the other coordinators are to be asked before this agent gets an answer.
+    /// Returns whether the other coordinators must be queried before this agent gets a response.
     pub(crate) fn asks_others(&self, cluster: ClusterId, asks: &AgentProcess, now_ms: u64) -> bool {
         let all = self.0.lock().unwrap_or_else(PoisonError::into_inner);
         let known = all.get(&cluster).into_iter().flatten();
@@ -77,7 +80,8 @@ fn place(agent: &HeardAgent) -> &[u8] {
     agent.process.as_ref().map_or(&[], |process| &process.place_id)
 }
 
-/// Other processes from copies of the same directory that were heard from lately.
+/// Returns the other processes that run from copies of the same directory and sent a recent
+/// heartbeat.
 pub(crate) fn copies<'a>(
     asks: &'a AgentProcess,
     heard: &'a [HeardAgent],
@@ -88,7 +92,8 @@ pub(crate) fn copies<'a>(
     })
 }
 
-/// Who acts in the place of `asks`, which has not been let act for `waits_ms`; `None`: it may act itself.
+/// Returns the agent that takes precedence over `asks`, or `None` if `asks` may be active.
+/// `waits_ms` is how long `asks` has been on standby.
 pub(crate) fn rival<'a>(
     asks: &'a AgentProcess,
     waits_ms: u64,
@@ -97,12 +102,12 @@ pub(crate) fn rival<'a>(
     let mut here = heard.iter().filter(|agent| place(agent) == asks.place_id);
     let acted = |agent: &HeardAgent| agent.process.as_ref().is_some_and(|process| process.acts);
     let acts = asks.acts || here.any(|agent| agent.silent_ms < SILENT_MS && acted(agent));
-    // Of two that were both let act while nobody knew of the other, the one that was there first.
+    // If two agents became active without knowing of each other, the older one wins.
     let rank = |acts: bool, process: &'a AgentProcess| {
         (acts, Reverse(process.started_ms), &process.place_id[..])
     };
-    // One that ended is started again in a moment, or another one takes its place: whoever came since does
-    // so at once, who waited before a little later.
+    // An agent that exited may restart or be replaced shortly. A process started since then takes
+    // over immediately; one that was already on standby takes over a little later.
     let is_there = |agent: &HeardAgent| !agent.has_left || agent.silent_ms < waits_ms;
     copies(asks, heard)
         .filter(|(agent, process)| {
@@ -132,7 +137,7 @@ mod tests {
         HeardAgent { process: Some(process), silent_ms, ..HeardAgent::default() }
     }
 
-    /// The place that acts instead, 0: none.
+    /// Returns the place ID of the agent that takes precedence, or 0 if there is none.
     fn rival_of(asks: &AgentProcess, waits_ms: u64, all: &[HeardAgent]) -> u8 {
         rival(asks, waits_ms, all).map_or(0, |agent| place(agent)[0])
     }
@@ -145,10 +150,10 @@ mod tests {
         assert_eq!(rival_of(&copy, 0, std::slice::from_ref(&first)), 1);
         let silent = heard(process(1, 10, true), SILENT_MS);
         assert_eq!(rival_of(&copy, 9_000, &[silent]), 0);
-        // Another installation of the cluster's agent is no copy: it takes over as the newer one.
+        // A separate installation of the agent is not a copy. It takes over as the newer instance.
         let other = AgentProcess { directory_id: vec![8; 16].into(), ..copy.clone() };
         assert_eq!(rival_of(&other, 0, std::slice::from_ref(&first)), 0);
-        // The first one does not care for the copy that waits.
+        // A copy on standby does not affect the active agent.
         assert_eq!(rival_of(&process(1, 10, true), 0, &[heard(copy, 0), first]), 0);
     }
 
@@ -157,14 +162,14 @@ mod tests {
         let killed = heard(process(1, 10, true), 100);
         let waits = heard(process(2, 5, false), 0);
         assert_eq!(rival_of(&process(1, 90, false), 0, &[killed.clone(), waits.clone()]), 0);
-        // Stopped well, and started again.
+        // The agent shut down cleanly and restarted.
         let left = HeardAgent { has_left: true, ..killed.clone() };
         assert_eq!(rival_of(&process(1, 90, false), 0, &[left.clone(), waits]), 0);
-        // A machine that was started anew, or a pod on another node: at once where the one before said that
-        // it ends, else when it has been silent for long enough.
+        // A rebooted machine or a pod on another node takes over immediately if its predecessor
+        // reported its shutdown, and otherwise after the heartbeat timeout.
         assert_eq!(rival_of(&process(3, 90, false), 0, std::slice::from_ref(&left)), 0);
         assert_eq!(rival_of(&process(3, 90, false), 0, &[killed]), 1);
-        // A copy that waited all the time leaves it a moment to come back.
+        // A copy that was already on standby gives the agent time to restart.
         assert_eq!(rival_of(&process(2, 5, false), 60_000, &[left]), 1);
     }
 

@@ -1,9 +1,8 @@
-//! The audit log on this node: its closed segments as files (`book`), bringing what is missing or
-//! damaged from a peer (`keep`), and refusals before they are in the log (`refusals`). What is
-//! recorded is decided in `coordinator_core`.
+//! This node's audit log: storage of closed segments, repair from peers, and buffering of refusals
+//! before they are logged. `coordinator_core` defines which events are recorded.
 //!
-//! Who acts is found out once, where a request is authenticated, and goes with it to the log by
-//! itself (`Asked`): no handler can forget it.
+//! Authentication identifies the sender once and stores it in a task-local context. The sender
+//! reaches the log from there, so a handler cannot omit it.
 
 mod book;
 mod keep;
@@ -14,7 +13,7 @@ use std::cell::RefCell;
 
 use proto_types::Code;
 
-/// Entries as programs that check an export need them.
+/// Encodes entries for programs that verify an audit export.
 pub use coordinator_core::codec::encode_audit_entry;
 pub use coordinator_core::{Actor, AuditEntry, AuditHead, OperatorRole, Sender, Subject};
 
@@ -27,7 +26,7 @@ tokio::task_local! {
     static ASKED: RefCell<Asked>;
 }
 
-/// What is known of the request that a task works on.
+/// Task-local audit information about the current request.
 #[derive(Debug, Default)]
 pub(crate) struct Asked {
     sender: Option<Sender>,
@@ -35,7 +34,7 @@ pub(crate) struct Asked {
 }
 
 impl Asked {
-    /// Does a request's work; gives its result and what became known of the request.
+    /// Runs a request handler in a new context, and returns its result and the context.
     pub(crate) async fn scope<T>(work: impl Future<Output = T>) -> (T, Self) {
         ASKED
             .scope(RefCell::default(), async {
@@ -46,34 +45,34 @@ impl Asked {
             .await
     }
 
-    /// Notes who asks. Outside a request nobody does.
+    /// Sets the sender of the current request. Does nothing outside a request.
     pub(crate) fn by(sender: Sender) {
         let _ = ASKED.try_with(|asked| asked.borrow_mut().sender = Some(sender));
     }
 
-    /// Who asks; `None` where the coordinator acts by itself.
+    /// Returns the sender of the current request, or `None` for the coordinator's own actions.
     pub(crate) fn sender() -> Option<Sender> {
         ASKED.try_with(|asked| asked.borrow().sender.clone()).ok().flatten()
     }
 
-    /// Notes that the refusal is in the log already, or is none of the log's business.
+    /// Marks the refusal as already logged or as not to be logged.
     pub(crate) fn recorded() {
         let _ = ASKED.try_with(|asked| asked.borrow_mut().is_recorded = true);
     }
 
-    /// Whether somebody is known to have asked.
+    /// Returns whether the sender was identified.
     pub(crate) const fn is_known(&self) -> bool {
         self.sender.is_some()
     }
 
-    /// Who was refused, if that has yet to be recorded.
+    /// Returns the sender if the refusal still has to be recorded.
     pub(crate) fn unrecorded(self) -> Option<Sender> {
         self.sender.filter(|_| !self.is_recorded)
     }
 }
 
-/// Whether an error is a refusal, and not that something failed, is away for a moment, or is not
-/// there.
+/// Returns whether an error code is a refusal, as opposed to a failure, a temporary outage or a
+/// missing resource.
 pub(crate) const fn is_refusal(code: Code) -> bool {
     match code {
         Code::Internal
@@ -121,7 +120,7 @@ pub(crate) const fn is_refusal(code: Code) -> bool {
     }
 }
 
-/// The word of a method: `OpenUpload` is `open-upload`.
+/// Converts a method name to its audit event name: `OpenUpload` becomes `open-upload`.
 pub(crate) fn word_of(method: &str) -> String {
     let mut word = String::with_capacity(method.len() + 4);
     for c in method.chars() {
@@ -164,7 +163,7 @@ mod tests {
             assert_eq!(Asked::sender(), None);
             Asked::by(ann());
             tokio::task::yield_now().await;
-            // What the coordinator begins by itself is its own.
+            // A spawned task does not inherit the sender.
             let other = tokio::spawn(async { Asked::sender() }).await.unwrap();
             assert_eq!(other, None);
             Asked::sender()

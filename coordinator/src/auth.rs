@@ -1,4 +1,5 @@
-//! Who calls, and what they may: a table of roles, read before any handler does anything.
+//! Authentication by mTLS client certificate, and the role checks that handlers run before doing
+//! any work.
 
 use std::collections::HashMap;
 use std::sync::{Mutex, PoisonError};
@@ -20,14 +21,14 @@ fn no_certificate() -> ApiError {
     )
 }
 
-/// In front of every service but the one for those who join: nobody without a certificate gets
-/// further, whatever a handler does or forgets to do.
+/// Interceptor that rejects requests without a client certificate, regardless of the handler's own
+/// checks. It guards every service except the one for joining.
 pub(crate) fn require_certificate(request: Request<()>) -> Result<Request<()>, Status> {
     match request.peer_certs() {
         Some(certificates) if !certificates.is_empty() => Ok(request),
         Some(_) | None => {
             let refused = no_certificate();
-            // Before anybody is known, refusals are only counted.
+            // Refusals of unidentified callers are only counted in metrics.
             telemetry::request("none", refused.code().as_str(), 0.0);
             telemetry::unauthenticated();
             Err(refused.into())
@@ -43,7 +44,7 @@ fn party_id(party: &Party) -> PartyId {
     }
 }
 
-/// What a certificate says.
+/// The parsed contents of a client certificate.
 #[derive(Debug, Clone)]
 pub(crate) struct Certified {
     identity: Identity,
@@ -53,22 +54,22 @@ pub(crate) struct Certified {
 }
 
 impl Certified {
-    /// Whose it is, as the state names it, and what it says.
+    /// Returns the principal's ID in the replicated state and the certificate's attributes.
     pub(crate) fn party(&self) -> (PartyId, Facts) {
         (party_id(&self.identity.party), self.facts)
     }
 }
 
-/// Certificates that were read before: each comes with every call of its party, and reading one takes
-/// longer than many a call.
+/// Cache of parsed certificates. Every call carries one, and parsing takes longer than many calls
+/// do.
 #[derive(Debug, Default)]
 pub(crate) struct Certificates(Mutex<HashMap<[u8; 32], Certified>>);
 
-/// More parties than that are read again now and then.
+/// Maximum number of cached certificates. The cache is cleared when it is full.
 const CERTIFICATES_MAX: usize = 4096;
 
 impl Certificates {
-    /// Reads a certificate (DER) that TLS has verified.
+    /// Parses a DER certificate that TLS has already verified, or returns the cached result.
     pub(crate) fn read(&self, leaf: &[u8]) -> Result<Certified, ApiError> {
         let sha256 = Sha256::digest(leaf);
         let mut known = self.0.lock().unwrap_or_else(PoisonError::into_inner);
@@ -85,7 +86,7 @@ impl Certificates {
     }
 }
 
-/// The caller of a request, proved by its certificate.
+/// The caller of a request, authenticated by its certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Caller {
     party: Party,
@@ -95,12 +96,13 @@ pub(crate) struct Caller {
 }
 
 impl Caller {
-    /// Reads the caller from the connection's certificate, which [`crate::revocation`] has read.
+    /// Identifies the caller from the connection's certificate, which [`crate::revocation`] has
+    /// already parsed.
     pub(crate) fn of<T>(request: &Request<T>, fleet: FleetId) -> Result<Self, ApiError> {
         if let Some(Certified { identity, facts, sha256 }) = request.extensions().get().cloned() {
             return Self::from_identity(identity, sha256, facts, fleet);
         }
-        // One that cannot be read is read again to say why.
+        // Parsing failed earlier, so parse again to get the error.
         let certificates = request.peer_certs().ok_or_else(no_certificate)?;
         let leaf = certificates.first().ok_or_else(|| {
             ApiError::new(Code::Unauthenticated, "the client certificate chain is empty")
@@ -109,27 +111,27 @@ impl Caller {
         Self::from_identity(identity, sha256, facts, fleet)
     }
 
-    /// Who it is.
     pub(crate) const fn party(&self) -> &Party {
         &self.party
     }
 
-    /// Who it is, as the state names it.
+    /// Returns the caller's ID in the replicated state.
     pub(crate) fn party_id(&self) -> PartyId {
         party_id(&self.party)
     }
 
-    /// The generation of its certificate.
+    /// Returns the generation of the caller's certificate.
     pub(crate) const fn generation(&self) -> u32 {
         self.facts.generation
     }
 
-    /// The number of the authority that certified it.
+    /// Returns the number of the CA that issued the caller's certificate.
     pub(crate) const fn authority(&self) -> u32 {
         self.facts.authority
     }
 
-    /// Refuses a certificate that was revoked, or has ended since the connection was made.
+    /// Rejects a certificate that is revoked, was issued by a retired CA, or has expired since the
+    /// connection was established.
     pub(crate) fn require_valid(&self, state: &State, now: LogTime) -> Result<(), ApiError> {
         if self.facts.ends <= now {
             return Err(ApiError::new(
@@ -149,7 +151,7 @@ impl Caller {
                 ),
             ));
         }
-        // A coordinator that was removed hears that, and not this.
+        // A removed coordinator gets a more specific error elsewhere.
         let is_coordinator = matches!(self.party, Party::Coordinator(_));
         if !is_coordinator && state.is_void(&self.party_id(), self.facts.generation) {
             return Err(revocation::void());
@@ -177,7 +179,7 @@ impl Caller {
         Ok(Self { party: identity.party, certificate, facts })
     }
 
-    /// The caller as the audit log names it, authenticated by this coordinator.
+    /// Returns the caller as an audit log sender, authenticated by coordinator `via`.
     pub(crate) fn sender(&self, via: NodeId) -> Sender {
         let actor = match &self.party {
             Party::Coordinator(node) => Actor::Coordinator(*node),
@@ -201,7 +203,7 @@ impl Caller {
         )
     }
 
-    /// Another coordinator.
+    /// Requires a coordinator, and returns its node ID.
     pub(crate) fn coordinator(&self) -> Result<NodeId, ApiError> {
         match &self.party {
             Party::Coordinator(node) => Ok(*node),
@@ -211,7 +213,7 @@ impl Caller {
         }
     }
 
-    /// An agent; the cluster its certificate names.
+    /// Requires an agent, and returns the cluster that its certificate names.
     pub(crate) fn agent(&self) -> Result<ClusterId, ApiError> {
         match &self.party {
             Party::Agent(cluster) => Ok(*cluster),
@@ -221,7 +223,7 @@ impl Caller {
         }
     }
 
-    /// An operator of at least this role.
+    /// Requires a user with at least the role `least`.
     pub(crate) fn operator(&self, what: &str, least: Role) -> Result<(), ApiError> {
         match &self.party {
             Party::Operator { role, .. } if *role >= least => Ok(()),
@@ -231,7 +233,8 @@ impl Caller {
         }
     }
 
-    /// Whoever may read this cluster's sealed data: operators every one, an agent its own.
+    /// Requires permission to read the cluster's encrypted data. Users may read every cluster, and
+    /// an agent only its own.
     pub(crate) fn reader_of(&self, cluster: ClusterId) -> Result<(), ApiError> {
         match &self.party {
             Party::Operator { .. } => Ok(()),
@@ -243,7 +246,7 @@ impl Caller {
         }
     }
 
-    /// The only cluster this caller may see, if it is restricted to one.
+    /// Returns the only cluster that this caller may see, if it is restricted to one.
     pub(crate) const fn restricted_to(&self) -> Option<ClusterId> {
         match &self.party {
             Party::Agent(cluster) => Some(*cluster),

@@ -1,6 +1,7 @@
-//! The fleet's certificate authority on this coordinator: the intermediate, which certifies who
-//! joins, and the leader's part in it: the root's certificate and sealed key are brought into the
-//! replicated state, and people are told a year before the intermediate ends.
+//! This coordinator's intermediate CA, which issues the fleet's certificates.
+//!
+//! The leader also stores the root certificate and the encrypted root key in the replicated state,
+//! and raises a finding one year before the intermediate expires.
 
 use std::path::Path;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,23 +23,21 @@ use crate::succession;
 
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// What this coordinator holds of the authority.
+/// The CA material that this coordinator holds.
 pub(crate) struct Authority {
     files: AuthorityFiles,
-    /// What it certifies with; another one when the fleet's authority changes.
+    /// The intermediate that issues certificates. It is replaced when the fleet's CA rotates.
     intermediate: watch::Sender<Arc<Intermediate>>,
-    /// The one that is to follow, which was brought here and does not count yet.
+    /// The next intermediate, which has been delivered to this node but is not active yet.
     next: Mutex<Option<Arc<Intermediate>>>,
     sealed: Option<Vec<u8>>,
-    /// Who came with the fleet's files, on its first coordinator.
+    /// The admin created at fleet initialization. Present only on the first coordinator.
     first_admin: Option<FirstAdmin>,
 }
 
 impl Authority {
-    /// Reads the files.
-    ///
-    /// # Errors
-    /// `INVALID_CONFIG` when one cannot be read, or they do not belong together; names the file.
+    /// Loads the CA files. Fails with `INVALID_CONFIG`, naming the file, if one is unreadable or
+    /// they do not match.
     pub(crate) fn load(files: &AuthorityFiles) -> Result<Self, ApiError> {
         let key = Zeroizing::new(read(&files.key)?);
         let key = std::str::from_utf8(&key).map_err(|_| invalid(&files.key, "not a PEM file"))?;
@@ -46,7 +45,7 @@ impl Authority {
         let intermediate = Intermediate::from_pem(&chain, key)
             .or_else(|error| succession::finish_takeover(files, &chain).ok_or(error))
             .map_err(|error| invalid(&files.certificate, &error.to_string()))?;
-        // Once the state has it, it may be taken away.
+        // The file may be deleted once the replicated state holds the key.
         let sealed = match files.sealed.as_deref().filter(|path| path.exists()) {
             Some(path) => Some(read(path)?),
             None => None,
@@ -65,12 +64,12 @@ impl Authority {
         Self { files, intermediate, next: Mutex::default(), sealed, first_admin: None }
     }
 
-    /// What it certifies with now.
+    /// Returns the active intermediate.
     pub(crate) fn intermediate(&self) -> Arc<Intermediate> {
         self.intermediate.borrow().clone()
     }
 
-    /// Tells when it certifies with another one.
+    /// Subscribes to changes of the active intermediate.
     pub(crate) fn watch(&self) -> watch::Receiver<Arc<Intermediate>> {
         self.intermediate.subscribe()
     }
@@ -79,7 +78,7 @@ impl Authority {
         self.intermediate.send_replace(intermediate);
     }
 
-    /// The one that is to follow, if it was brought here.
+    /// Returns the next intermediate, if one has been delivered.
     pub(crate) fn next(&self) -> Option<Arc<Intermediate>> {
         self.next.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -92,7 +91,7 @@ impl Authority {
         &self.files
     }
 
-    /// The leader's round.
+    /// Proposes the pending CA commands. The leader calls this periodically.
     pub(crate) async fn look_after(
         &self,
         raft: &RaftNode,
@@ -108,7 +107,7 @@ impl Authority {
         Ok(())
     }
 
-    /// Whether the state has yet to be told of it.
+    /// Returns whether the root CA still has to be stored in the replicated state.
     pub(crate) fn is_owed(&self, state: &State) -> bool {
         self.sealed.is_some() && state.authority().is_none()
     }
@@ -131,7 +130,7 @@ impl Authority {
     }
 }
 
-/// Raises or clears the finding, where it is not as it should be.
+/// Returns the command that raises or clears the expiry finding, if it is out of date.
 fn expiry(state: &State, ends: LogTime, now: LogTime) -> Option<Command> {
     let finding = Topic::of_fleet(&AUTHORITY_EXPIRES);
     let left_ms = ends.millis_since(now);

@@ -24,7 +24,7 @@ fn run(state: &mut State, command: Command) {
     run_at(state, NOW, command);
 }
 
-/// A fleet of now, at level 2.
+/// Returns a newly initialized fleet at feature level 2, and its time.
 pub(crate) fn founded() -> (State, LogTime) {
     let mut state = State::new();
     let recovery = RecoveryPublicKey { hpke: [1; 32], signing: [2; 32] };
@@ -34,7 +34,7 @@ pub(crate) fn founded() -> (State, LogTime) {
     (state, NOW)
 }
 
-/// Does what is owed; the severity of the finding that stands then.
+/// Applies the pending commands, and returns the severity of the open finding, if any.
 fn round(authority: &Authority, state: &mut State, now: LogTime) -> Option<Severity> {
     for command in authority.owed(state, now) {
         run(state, command);
@@ -65,7 +65,7 @@ fn authority_is_recorded_once_and_its_end_is_told_a_year_ahead() {
     assert_eq!(recorded.root_certificate, root.certificate());
     assert_eq!(recorded.sealed_root_key, b"sealed");
 
-    // The first admin is enrolled like everybody, with the certificate that he has.
+    // The first admin is enrolled like any other user, with the existing certificate.
     let party = Party::Operator { name: "boss".to_owned(), role: Role::Admin };
     let term = Term::founding(&party);
     let identity = Identity { fleet: FLEET, party };
@@ -89,7 +89,7 @@ fn authority_is_recorded_once_and_its_end_is_told_a_year_ahead() {
     let (_, finding) = state.findings().next().unwrap();
     assert!(finding.message.contains("expires in 365 days"), "{}", finding.message);
     assert_eq!(round(&authority, &mut state, year(5)), Some(Severity::Critical));
-    // A renewed one clears it.
+    // A renewed intermediate clears the finding.
     let renewed = root.intermediate(FLEET, 0, year(5), &SystemRandom).unwrap();
     authority.use_from_now_on(Arc::new(renewed));
     assert_eq!(round(&authority, &mut state, year(5)), None);

@@ -1,5 +1,6 @@
-//! The credentials of the bucket change while a coordinator runs: keys are rotated, tokens live for
-//! hours. The file that the config names is looked at again and again.
+//! Reloads the bucket credentials while a coordinator runs.
+//!
+//! Keys are rotated and tokens expire after hours, so the configured credentials file is polled.
 
 use std::path::Path;
 use std::time::Duration;
@@ -13,10 +14,10 @@ use zeroize::Zeroizing;
 
 use crate::config::BucketConfig;
 
-/// A token that was renewed in time is used in time.
+/// Polling interval, short enough to pick up a renewed token before the old one expires.
 const LOOK_EVERY: Duration = Duration::from_secs(5);
 
-/// Has this bucket asked with the credentials that stand in its file, for ever.
+/// Keeps the bucket's credentials in sync with the credentials file. Never returns.
 pub(crate) async fn follow(env: &Env, bucket: Option<(BucketConfig, Bucket)>) {
     let Some((config, bucket)) = bucket.filter(|(config, _)| config.credentials.is_some()) else {
         return std::future::pending().await;
@@ -35,11 +36,11 @@ pub(crate) async fn follow(env: &Env, bucket: Option<(BucketConfig, Bucket)>) {
     }
 }
 
-/// What the files say.
+/// The bucket settings and key files as read in one poll.
 #[derive(PartialEq, Eq)]
 struct Said {
     settings: BucketSettings,
-    /// What is in the files that the settings name.
+    /// Contents of the key files that the settings name.
     keys: Vec<Zeroizing<Vec<u8>>>,
 }
 
@@ -59,16 +60,16 @@ impl Said {
 
 #[derive(Default)]
 struct Known {
-    /// By which the bucket is asked.
+    /// The credentials in use.
     used: Option<Said>,
-    /// As of the last look.
+    /// The candidate credentials from the previous poll.
     last: Option<Said>,
     problem: String,
 }
 
 impl Known {
-    /// The bucket as the files say, where they say something else than before, and said so twice: who
-    /// writes one may be in the middle of it.
+    /// Returns a newly opened bucket if the credentials changed and were identical in two
+    /// consecutive polls. A single read could see a partly written file.
     fn hear(&mut self, said: Said) -> Result<Option<Bucket>, ApiError> {
         if self.used.as_ref() == Some(&said) {
             self.last = None;
@@ -95,7 +96,7 @@ impl Known {
         Ok(Some(bucket))
     }
 
-    /// Once for each problem: those of before are used as long as it lasts.
+    /// Logs each distinct error once. The previous credentials stay in use while it persists.
     fn complain(&mut self, error: &ApiError) {
         let problem = error.to_string();
         if problem != self.problem {
@@ -113,7 +114,7 @@ mod tests {
         let options = [("AWS_ACCESS_KEY_ID", "a"), ("AWS_SECRET_ACCESS_KEY", secret)];
         let options = options.map(|(name, value)| (name.to_owned(), value.to_owned()));
         let options = options.into_iter().filter(|_| !secret.is_empty()).collect();
-        // Only opened; nothing is written.
+        // The bucket is only opened; nothing is written.
         let url = format!("file://{}", std::env::temp_dir().display());
         Said { settings: BucketSettings { url, options, ..Default::default() }, keys: Vec::new() }
     }
@@ -125,11 +126,11 @@ mod tests {
         assert!(!hear("old").unwrap());
         assert!(hear("old").unwrap());
         assert!(!hear("old").unwrap());
-        // Somebody writes the file while it is read.
+        // The file is read while it is being written.
         assert!(!hear("ne").unwrap());
         assert!(!hear("new").unwrap());
         assert!(hear("new").unwrap());
-        // It stays empty: those of before are used.
+        // If the file stays empty, the previous credentials stay in use.
         assert!(!hear("").unwrap());
         assert_eq!(hear("").unwrap_err().code(), Code::InvalidConfig);
         assert!(!hear("new").unwrap());

@@ -1,5 +1,7 @@
-//! Certificates that near their end: this coordinator's own, which it renews by itself, and those of
-//! agents and operators, of which the leader tells people when they are not renewed.
+//! Certificate renewal and expiry findings.
+//!
+//! Each coordinator renews its own certificate. The leader raises findings for agent and user
+//! certificates that are overdue for renewal.
 
 use std::time::Duration;
 
@@ -22,11 +24,11 @@ use crate::raft::RaftNode;
 use crate::service::core_request;
 use crate::succession;
 
-/// How many findings change in one round of the leader.
+/// Maximum number of findings that the leader changes in one round.
 const ROUND_MAX: usize = 32;
 const LOOK_MAX: Duration = Duration::from_secs(600);
 
-/// Keeps this coordinator's certificate renewed, and tells people where that fails.
+/// Renews this coordinator's certificate automatically, and raises a finding if renewal is overdue.
 pub(crate) async fn keep_own(
     config: &Config,
     env: &Env,
@@ -45,7 +47,7 @@ pub(crate) async fn keep_own(
         loop {
             let least = changes.borrow_and_update().state.least_authority();
             newer.mark_unchanged();
-            // Begun anew where the fleet's authority changes: a renewal that is cut off goes on.
+            // Restart the renewal loop when the fleet's CA changes. An interrupted renewal resumes.
             tokio::select! {
                 () = renewal::keep(env, &config.tls, tls, &ask, &look) => {}
                 _ = newer.changed() => {}
@@ -102,7 +104,7 @@ async fn certify_own(
     Ok(certified.chain)
 }
 
-/// What the leader owes people: findings of agents' and operators' certificates, raised and cleared.
+/// Returns the commands that raise or clear expiry findings for agent and user certificates.
 pub(crate) fn owed(state: &State, now: LogTime) -> Vec<Command> {
     let told = state.parties().filter(|(party, _)| !matches!(party, PartyId::Coordinator(_)));
     let owed = told.filter_map(|(party, row)| {
@@ -112,7 +114,7 @@ pub(crate) fn owed(state: &State, now: LogTime) -> Vec<Command> {
     owed.take(ROUND_MAX).collect()
 }
 
-/// Raises or clears the finding of one party, where it is not as it should be.
+/// Returns the command that raises or clears one principal's finding, if it is out of date.
 fn finding(
     state: &State,
     party: &PartyId,
@@ -126,7 +128,7 @@ fn finding(
         PartyId::Operator(name) => Topic::new(&CERTIFICATE_EXPIRES, Scope::Fleet, name),
     };
     let standing = finding.standing(state).map(|standing| standing.severity);
-    // A revoked party has none that ends.
+    // A revoked principal has no expiry time.
     let nears = ends > LogTime::ZERO && now >= made.plus_millis(ends.millis_since(made) / 6 * 5);
     if !nears {
         return standing.map(|_| finding.clear());

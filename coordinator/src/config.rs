@@ -1,5 +1,7 @@
-//! A coordinator's config file: read, checked whole, and refused with the place and the remedy.
-//! Relative paths are relative to the file.
+//! Parsing and validation of the coordinator's config file.
+//!
+//! Validation reports all problems, each with its location and a suggested fix. Relative paths are
+//! resolved against the file's directory.
 
 mod certificates;
 pub mod environment;
@@ -21,109 +23,113 @@ pub use settings::{Settings, SettingsFile};
 use targets::SnapshotsFile;
 pub use targets::{BucketConfig, SnapshotsConfig};
 
-/// What a coordinator is told when it starts.
+/// A coordinator's validated configuration.
 #[derive(Debug, Clone)]
 pub struct Config {
-    /// Its identity. Never reused, not even after the node is gone.
+    /// Node ID. It is never reused, even after the node is removed.
     pub node_id: NodeId,
-    /// What people call it.
+    /// Display name.
     pub name: String,
-    /// Where everything it keeps is.
+    /// Directory for all persistent data.
     pub data_dir: PathBuf,
-    /// `host:port` for gRPC.
+    /// gRPC listen address, as `host:port`.
     pub listen: String,
-    /// `host:port` for `/metrics`, plain HTTP; none if absent.
+    /// Listen address for `/metrics` over plain HTTP, as `host:port`. `None` disables metrics.
     pub metrics_listen: Option<String>,
-    /// Its certificate.
+    /// This node's TLS files.
     pub tls: TlsFiles,
-    /// What it certifies joining coordinators with; none where certificates come from elsewhere.
+    /// The CA that issues certificates to joining coordinators, or `None` if they are issued
+    /// externally.
     pub authority: Option<AuthorityFiles>,
-    /// The fleet it belongs to.
+    /// The fleet that this node belongs to.
     pub fleet: FleetConfig,
-    /// The first voters, the same list in every first config; of a node that joins, coordinators
-    /// that can be asked. Later the fleet itself knows its members.
+    /// The initial voters, which must be identical in all initial configs. For a joining node, the
+    /// coordinators to contact. After that, membership comes from the replicated state.
     pub members: BTreeMap<NodeId, Member>,
-    /// Whether this node was added to a fleet that runs, and waits to be taken in.
+    /// Whether this node joins a running fleet and waits to be admitted.
     pub join: bool,
-    /// Raft's timing.
+    /// Raft timing.
     pub raft: RaftConfig,
-    /// What it refuses.
+    /// Size and concurrency limits.
     pub limits: Limits,
-    /// How it checks its bundles.
+    /// Settings for periodic bundle verification.
     pub scrub: ScrubConfig,
-    /// The bucket that bundles may be kept in.
+    /// The bucket in which bundles may be stored.
     pub bucket: Option<BucketConfig>,
-    /// Snapshots by schedule.
+    /// Scheduled coordinator snapshots.
     pub snapshots: Option<SnapshotsConfig>,
-    /// Whether the config says that there are to be none.
+    /// Whether scheduled snapshots are explicitly disabled.
     pub never_snapshots: bool,
-    /// How long the certificates are valid that it gives out.
+    /// Lifetimes of issued certificates.
     pub certificates: CertificatesConfig,
-    /// What it tells people of while it leads.
+    /// Thresholds for the findings that the leader raises.
     pub findings: FindingsConfig,
-    /// How it removes points while it leads.
+    /// Settings for pruning, which the leader performs.
     pub retention: RetentionConfig,
-    /// Whether its fleet only tries out the restore of one that runs, whose bucket and snapshots it leaves alone.
+    /// Whether this fleet is a trial restore of a running fleet, whose bucket and snapshots it must
+    /// not modify.
     pub is_trial: bool,
-    /// What holds it back to an older program.
+    /// Feature level cap that allows a rollback to an older version.
     pub upgrade: UpgradeConfig,
-    /// The sections that are the same on every coordinator, as they were written.
+    /// The sections shared by all coordinators, as written in the file.
     sections: toml::Table,
-    /// What their paths are relative to.
+    /// Base directory for the relative paths in those sections.
     directory: PathBuf,
 }
 
-/// Where the fleet's certificate authority is.
+/// Paths to the fleet's CA files.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct AuthorityFiles {
-    /// The coordinators' own certificate and the root's after it, PEM.
+    /// The intermediate certificate followed by the root certificate, in PEM format.
     pub certificate: PathBuf,
-    /// The private key of the first of them, PEM.
+    /// The intermediate's private key, in PEM format.
     pub key: PathBuf,
-    /// The root's private key, sealed to the recovery key; needed only until the fleet's state
-    /// holds it, which is from the first coordinator's first start.
+    /// The root's private key, encrypted to the recovery key. It is needed only until the first
+    /// coordinator's first start stores it in the replicated state.
     pub sealed: Option<PathBuf>,
 }
 
-/// The fleet, as written down at its creation.
+/// The fleet's identity and settings, as recorded at initialization.
 #[derive(Debug, Clone)]
 pub struct FleetConfig {
-    /// Its identity.
+    /// Fleet ID.
     pub id: FleetId,
-    /// Its name.
+    /// Fleet name.
     pub name: String,
-    /// Public half of the recovery key for HPKE.
+    /// The recovery key's public HPKE key.
     pub recovery_hpke: [u8; 32],
-    /// Public half of the recovery key for signatures.
+    /// The recovery key's public signing key.
     pub recovery_signing: [u8; 32],
-    /// The policy file that it was founded with; read only before its first point.
+    /// The initial retention policy file. It is read only before the first backup.
     pub policy: Option<PathBuf>,
 }
 
-/// Another coordinator.
+/// A coordinator in the member list.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Member {
-    /// What people call it.
+    /// Display name.
     pub name: String,
-    /// `host:port` of its gRPC.
+    /// gRPC address, as `host:port`.
     pub address: String,
 }
 
-/// Raft's timing, in milliseconds. Failover takes `election_timeout_max` plus the smallest of the
-/// survivors' random timeouts; the slowest fsync must fit into `heartbeat`.
+/// Raft timing, in milliseconds.
+///
+/// Failover takes `election_timeout_max` plus the smallest random timeout among the surviving
+/// nodes. The slowest fsync must complete within `heartbeat`.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RaftConfig {
-    /// Between two signs of life of the leader.
+    /// Interval between the leader's heartbeats.
     pub heartbeat_ms: u64,
-    /// Shortest wait before an election.
+    /// Minimum election timeout.
     pub election_timeout_min_ms: u64,
-    /// Longest wait before an election, and the leader's lease.
+    /// Maximum election timeout, which is also the duration of the leader's lease.
     pub election_timeout_max_ms: u64,
-    /// Log entries between two snapshots.
+    /// Number of log entries between Raft snapshots.
     pub snapshot_every_entries: u64,
-    /// Log entries kept behind a snapshot for followers that lag.
+    /// Number of log entries kept after taking a snapshot, for lagging followers.
     pub snapshot_keep_entries: u64,
 }
 
@@ -139,27 +145,28 @@ impl Default for RaftConfig {
     }
 }
 
-/// What a coordinator refuses.
+/// Size and concurrency limits of a coordinator.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct Limits {
-    /// Largest gRPC message, in bytes.
+    /// Maximum size of a gRPC message, in bytes.
     pub request_bytes_max: usize,
-    /// Largest bundle, in bytes.
+    /// Maximum size of a bundle, in bytes.
     pub bundle_bytes_max: u64,
-    /// Bundles are refused when less than this would stay free on the disk, in bytes. A quarter as much is
-    /// kept beside it for the log and the state, where no other program can take it.
+    /// Bundles are rejected if they would leave less free disk space than this, in bytes. An
+    /// additional quarter of this amount is reserved for the log and the state, where other
+    /// programs cannot use it.
     pub disk_reserve_bytes: u64,
-    /// Bundle streams taken at one time, of all clusters.
+    /// Maximum number of concurrent bundle uploads across all clusters.
     pub uploads_max: usize,
-    /// Bundle streams taken at one time, of one cluster.
+    /// Maximum number of concurrent bundle uploads per cluster.
     pub uploads_per_cluster_max: usize,
-    /// Connections held at one time, of everybody.
+    /// Maximum number of open connections.
     pub connections_max: usize,
-    /// The same of one address. Agents behind one gateway share it.
+    /// Maximum number of open connections per address. Agents behind one gateway share this limit.
     pub connections_per_address_max: usize,
-    /// Bytes of bundles that one cluster may store, one copy; no limit if absent. Each
-    /// coordinator refuses by its own config, so it is the same on all of them.
+    /// Storage quota per cluster in bytes, counting one copy of each bundle. `None` means no limit.
+    /// Each coordinator enforces its own value, so it must be the same on all of them.
     pub cluster_bytes_max: Option<u64>,
 }
 
@@ -170,8 +177,8 @@ impl Default for Limits {
             bundle_bytes_max: 64 << 30,
             disk_reserve_bytes: 256 << 20,
             uploads_max: 64,
-            // One agent is active and sends the four files of a point; the other half is for a
-            // successor, while streams of its predecessor that died have not ended yet.
+            // The active agent sends the four bundles of a backup. The other four slots are for a
+            // successor while the streams of a crashed agent are still open.
             uploads_per_cluster_max: 8,
             connections_max: 8192,
             connections_per_address_max: 1024,
@@ -180,11 +187,11 @@ impl Default for Limits {
     }
 }
 
-/// How a coordinator checks its bundles.
+/// Settings for scrubbing, the periodic verification of stored bundles.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct ScrubConfig {
-    /// Each bundle is read again at least this often, in hours.
+    /// Maximum interval between verifications of a bundle, in hours.
     pub interval_hours: u64,
     /// Read rate, in bytes per second.
     pub bytes_per_second: u64,
@@ -196,12 +203,12 @@ impl Default for ScrubConfig {
     }
 }
 
-/// How a coordinator removes points while it leads.
+/// Settings for pruning, which the leader performs.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct RetentionConfig {
-    /// A point goes no sooner than this after the next one came, in seconds: time for an agent that sees a loss
-    /// to hold the point before it.
+    /// Minimum time between a backup's successor being committed and the backup being pruned, in
+    /// seconds. It lets an agent that detects data loss hold the previous backup.
     pub grace_seconds: u64,
 }
 
@@ -211,50 +218,55 @@ impl Default for RetentionConfig {
     }
 }
 
-/// What a coordinator tells people of while it leads.
+/// Thresholds for the findings that the leader raises.
 #[derive(Debug, Clone, Copy, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct FindingsConfig {
-    /// An agent of whom no point came for so long is the finding `agent-silent`, in hours; 0: never.
+    /// Hours without a backup after which `agent-silent` is raised. 0 disables the finding.
     pub agent_silent_after_hours: u64,
-    /// A coordinator that has not answered for so long is the finding `coordinator-silent`, in seconds; 0: never.
+    /// Seconds without a response after which `coordinator-silent` is raised. 0 disables the
+    /// finding.
     pub coordinator_silent_after_seconds: u64,
-    /// A fleet founded so long ago that has fewer than three voters is the finding `few-voters`, in seconds; 0: never.
+    /// Seconds after initialization at which `few-voters` is raised if the fleet has fewer than
+    /// three voters. 0 disables the finding.
     pub few_voters_after_seconds: u64,
 }
 
 impl Default for FindingsConfig {
     fn default() -> Self {
         Self {
-            // Agents with a schedule commit at least once a day, also that nothing changed.
+            // Agents with a schedule commit at least once a day, even if nothing changed.
             agent_silent_after_hours: 48,
-            // Longer than a host takes to start anew.
+            // Longer than a host takes to reboot.
             coordinator_silent_after_seconds: 300,
-            // By then the other coordinators of a new fleet have joined.
+            // Enough time for the other coordinators of a new fleet to join.
             few_voters_after_seconds: 3600,
         }
     }
 }
 
-/// What holds a coordinator back.
+/// Settings that keep a rollback possible during an upgrade.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct UpgradeConfig {
-    /// The highest level it supports; that of its program if absent. Held back, it does what a
-    /// program of that level does and no more, so that the fleet's level does not rise and the
-    /// older program can be started again on its data directory.
+    /// Highest feature level that this coordinator supports. Defaults to the newest level of this
+    /// version.
+    ///
+    /// With a lower value, the coordinator behaves exactly like a version of that level. The
+    /// fleet's level does not rise, and the older version can be started again on the same data
+    /// directory.
     pub level_max: Option<u16>,
 }
 
 impl UpgradeConfig {
-    /// The levels this coordinator works with.
+    /// Returns the feature levels that this coordinator supports.
     #[must_use]
     pub(crate) fn levels(self) -> Levels {
         Levels::up_to(self.level_max.map(Level::new))
     }
 }
 
-/// Why a config file is refused: all problems, each with its remedy.
+/// An invalid config, with all problems and their suggested fixes.
 #[derive(Debug, thiserror::Error)]
 #[error("{} is not valid: {}", place, problems.join("; "))]
 pub struct ConfigError {
@@ -263,7 +275,7 @@ pub struct ConfigError {
 }
 
 impl ConfigError {
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         Code::InvalidConfig
@@ -329,18 +341,13 @@ struct MemberFile {
 }
 
 impl Config {
-    /// Reads and checks a file.
-    ///
-    /// # Errors
-    /// When it cannot be read, is no TOML, has unknown keys or values that make no sense.
+    /// Reads and validates a config file.
     pub fn load(path: &Path) -> Result<Self, ConfigError> {
         Self::load_with(Some(path), [])
     }
 
-    /// Reads and checks a file, if there is one, and what [`environment`] says over it.
-    ///
-    /// # Errors
-    /// As [`Config::load`]; names the variables where they may be the cause.
+    /// Reads the optional config file, applies the overrides from [`environment`], and validates
+    /// the result. Errors name the variables that may have caused them.
     pub fn load_with(
         path: Option<&Path>,
         variables: impl IntoIterator<Item = (String, String)>,
@@ -375,10 +382,8 @@ impl Config {
             })
     }
 
-    /// Parses a file's text; relative paths are taken from `directory`.
-    ///
-    /// # Errors
-    /// All problems found, in words.
+    /// Parses and validates config text, resolving relative paths against `directory`. On failure,
+    /// returns a message for every problem.
     pub fn parse(text: &str, directory: &Path) -> Result<Self, Vec<String>> {
         let refused = |error| vec![place_of(text, &error)];
         let file: File = toml::from_str(text).map_err(refused)?;
@@ -386,7 +391,8 @@ impl Config {
         Self::check(file, settings::sections_of(&table), directory)
     }
 
-    /// What a new coordinator takes over, with the files that it names as they are now.
+    /// Returns the shared settings that a new coordinator inherits, with the current contents of
+    /// the files that they name.
     pub(crate) fn settings(&self) -> Settings {
         Settings::read(self.sections.clone(), &self.directory)
     }
@@ -558,19 +564,21 @@ fn check_limits(file: &File, problems: &mut Vec<String>) {
             file.scrub.interval_hours
         ));
     }
-    // Otherwise the leader could never create the fleet, and every request would wait for it.
+    // With an invalid name, the leader could never create the fleet and every request would wait
+    // for it.
     if let Err(error) = proto_types::check_cluster_name(&file.fleet.name) {
         problems.push(format!("fleet.name: {error}"));
     }
 }
 
-/// Each holds a thread that may block, of which there are 512.
+/// Upper bound for concurrent uploads. Each occupies one of the 512 blocking threads.
 const UPLOADS_MAX: usize = 128;
-/// A year.
+/// One year.
 const SCRUB_HOURS_MAX: u64 = 366 * 24;
-/// A minute: whoever waits longer for a leader has another problem.
+/// Upper bound for the election timeout: one minute.
 const ELECTION_MS_MAX: u64 = 60_000;
-/// Log entries between two snapshots at most: some hundred megabytes of log.
+/// Upper bound for the number of log entries between snapshots, which amounts to a few hundred
+/// megabytes.
 const SNAPSHOT_ENTRIES_MAX: u64 = 10_000_000;
 
 fn check_raft(raft: &RaftConfig, problems: &mut Vec<String>) {
@@ -598,7 +606,7 @@ fn check_raft(raft: &RaftConfig, problems: &mut Vec<String>) {
     }
 }
 
-/// Line, key and remedy of a TOML error.
+/// Formats a TOML error with its line, key and suggested fix.
 fn place_of(text: &str, error: &toml::de::Error) -> String {
     let line = error.span().map(|span| {
         let end = span.start.min(text.len());
@@ -619,7 +627,7 @@ fn place_of(text: &str, error: &toml::de::Error) -> String {
 }
 
 impl RaftConfig {
-    /// Longest time to wait for a leader before a request is answered with `UNAVAILABLE`.
+    /// Returns how long a request waits for a leader before it fails with `UNAVAILABLE`.
     #[must_use]
     pub const fn leader_patience(&self) -> Duration {
         Duration::from_millis(self.election_timeout_max_ms * 4)
@@ -627,7 +635,7 @@ impl RaftConfig {
 }
 
 impl Limits {
-    /// The disk reserve.
+    /// Returns the disk space that bundles must leave free.
     #[must_use]
     pub const fn disk_reserve(&self) -> ByteCount {
         ByteCount::new(self.disk_reserve_bytes)

@@ -1,5 +1,7 @@
-//! Tells people that this node's connections are nearly all taken, while there are some left: whoever comes after the
-//! last one is closed without a word.
+//! Raises a finding when this node is close to its connection limit.
+//!
+//! The warning comes early because connections beyond the limit are closed without an error
+//! message.
 
 use std::time::Duration;
 
@@ -11,13 +13,13 @@ use proto_types::NodeId;
 use crate::raft::RaftNode;
 use crate::service::core_request;
 
-/// Between two looks: a connection that says nothing is closed after as long.
+/// Interval between checks. It equals the timeout for a connection that sends nothing.
 const LOOK: Duration = Duration::from_secs(10);
-/// Parts of a hundred that are taken when people hear of it, and when it is over.
+/// Usage percentages at which the finding is raised and cleared.
 const RAISE_FROM: usize = 90;
 const CLEAR_BELOW: usize = 75;
 
-/// Looks until it is dropped.
+/// Monitors connection usage until the future is dropped.
 pub(crate) async fn watch(raft: &RaftNode, doors: Doors, held: &Held) {
     loop {
         tokio::time::sleep(LOOK).await;
@@ -28,7 +30,7 @@ pub(crate) async fn watch(raft: &RaftNode, doors: Doors, held: &Held) {
                 tracing::warn!(%refusal, "the connection limit finding was rejected");
             }
             Ok(_) => {}
-            // The next look tries again.
+            // The next check retries.
             Err(error) => {
                 tracing::debug!(%error, "cannot update the connection limit finding; will retry")
             }
@@ -36,7 +38,7 @@ pub(crate) async fn watch(raft: &RaftNode, doors: Doors, held: &Held) {
     }
 }
 
-/// What is to be raised or cleared now. Pure.
+/// Returns the command that raises or clears the finding, if one is needed. Has no side effects.
 fn owed(state: &State, this: NodeId, (all, agents): (Taken, Taken)) -> Option<Command> {
     state.fleet()?;
     let finding = Topic::of_node(&CONNECTIONS_SCARCE, this);

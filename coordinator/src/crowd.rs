@@ -1,6 +1,8 @@
-//! How much of one party may be under way at one time, so that nobody fills this node's memory: not
-//! with requests that never end, nor with answers that nobody reads. Who has a certificate is counted
-//! by it, all others together. Coordinators are not counted: they wait for each other anyway.
+//! Limits concurrent requests per client, so that unfinished requests and unread responses cannot
+//! exhaust memory.
+//!
+//! Clients are counted by certificate, and all clients without one share a limit. Coordinators are
+//! exempt, because they already wait for each other.
 
 use std::collections::{HashMap, HashSet};
 use std::convert::Infallible;
@@ -25,18 +27,21 @@ use tonic::transport::server::{TcpConnectInfo, TlsConnectInfo};
 
 use crate::auth::Certificates;
 
-/// Requests of one certificate. An agent has a handful, a dashboard some more.
+/// Maximum number of concurrent requests per certificate. An agent needs a handful, and a dashboard
+/// somewhat more.
 const REQUESTS_MAX: usize = 128;
-/// Those of them that send a stream of large messages. An agent sends the four files of a point.
+/// Maximum number of concurrent streaming uploads per certificate. An agent sends the four bundles
+/// of a backup.
 const STREAMS_MAX: usize = 16;
-/// Requests of all who have no certificate: they join, which is rare.
+/// Maximum number of concurrent requests from all clients without a certificate. They only join,
+/// which is rare.
 const STRANGERS_MAX: usize = 64;
-/// The whole request where it is one message. What becomes a log entry is far smaller.
+/// Maximum size of a single-message request. Requests that become log entries are much smaller.
 const MESSAGE_BYTES_MAX: usize = 256 << 10;
-/// In which such a request must have arrived.
+/// Timeout for receiving the body of a single-message request.
 const ARRIVES_IN: Duration = Duration::from_secs(30);
 
-/// Methods whose request is a stream of pieces of bundles or states, but for the peers'.
+/// Methods whose request streams chunks of a bundle or state, excluding the peer service.
 const STREAMS: [&str; 3] = [
     "/strongroom.v1.Backup/UploadBundle",
     "/strongroom.v1.Restore/SendState",
@@ -44,7 +49,7 @@ const STREAMS: [&str; 3] = [
 ];
 const PEER: &str = "/strongroom.v1.Peer/";
 
-/// Who asks, as far as counting goes: a certificate's hash under a secret of this process.
+/// Identifies a client by the hash of its certificate, keyed with a per-process secret.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Hash)]
 enum Who {
     Certificate(u64),
@@ -57,14 +62,14 @@ struct Counted {
     coordinators: HashSet<u64>,
 }
 
-/// Who has how much under way.
+/// Tower layer that counts and limits each client's in-flight requests.
 #[derive(Clone, Default)]
 pub(crate) struct Crowd {
     counted: Arc<Mutex<Counted>>,
     hasher: RandomState,
 }
 
-/// One request under way, counted until this is dropped.
+/// Counts one in-flight request until it is dropped.
 struct Place {
     crowd: Crowd,
     key: (Who, bool),
@@ -87,7 +92,7 @@ impl Crowd {
         self.counted.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// A place for one more request, `None` where there are too many of the same.
+    /// Returns a permit for one more request, or `None` if the client has reached its limit.
     fn enter(&self, who: Who, is_stream: bool) -> Option<Place> {
         let max = match (who, is_stream) {
             (Who::Stranger, _) => STRANGERS_MAX,
@@ -105,7 +110,8 @@ impl Crowd {
         Some(Place { crowd: self.clone(), key })
     }
 
-    /// Whether a peer asks what only peers may ask. A certificate is looked into once.
+    /// Returns whether a coordinator is calling the peer service. A coordinator's certificate is
+    /// parsed only once.
     fn is_peer(&self, who: Who, path: &str, leaf: Option<&[u8]>) -> bool {
         let (Who::Certificate(hash), Some(leaf)) = (who, leaf) else { return false };
         if !path.starts_with(PEER) {
@@ -142,7 +148,7 @@ impl<S> tower::Layer<S> for Crowd {
     }
 }
 
-/// A service that refuses what is too much at once.
+/// A service that rejects requests beyond the concurrency limit.
 #[derive(Clone)]
 pub(crate) struct Bounded<S> {
     inner: S,
@@ -191,7 +197,7 @@ where
     }
 }
 
-/// The body of a request of one message: no longer than that, and not for ever on its way.
+/// The body of a single-message request, with a size limit and a timeout.
 struct Arriving {
     body: Body,
     left: usize,
@@ -218,7 +224,7 @@ impl http_body::Body for Arriving {
                 Poll::Ready(Some(Ok(frame)))
             }
             Poll::Pending => {
-                // Most requests are there at once and need no timer.
+                // Most bodies arrive immediately and need no timer.
                 let until =
                     self.until.get_or_insert_with(|| Box::pin(tokio::time::sleep(ARRIVES_IN)));
                 until.as_mut().poll(cx).map(|()| {
@@ -240,7 +246,7 @@ impl http_body::Body for Arriving {
     }
 }
 
-/// The body of an answer, which keeps the request's place until it was read or given up.
+/// A response body that holds the request's permit until it is read or dropped.
 struct Answering {
     body: Body,
     _place: Place,

@@ -1,4 +1,4 @@
-//! Each bound, and that a place is given back.
+//! Tests for each request limit and for the release of permits.
 
 use http_body::Body as _;
 
@@ -30,7 +30,7 @@ fn crowd_of_strangers_is_one() {
     assert_eq!(places.len(), STRANGERS_MAX);
 }
 
-/// Sends its pieces, then never anything.
+/// A body that yields its chunks and then stalls forever.
 struct Unended(Vec<Bytes>);
 
 impl http_body::Body for Unended {

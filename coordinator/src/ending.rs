@@ -1,10 +1,12 @@
-//! Why a coordinator ends by itself (invariant R3), and what whoever finds it has to do. What the operating system
-//! refused is no bug of ours.
+//! Builds the error with which a coordinator exits after a fatal storage failure (invariant R3),
+//! including recovery steps.
+//!
+//! Operating system errors are not reported as internal errors.
 
 use proto::ApiError;
 use proto_types::Code;
 
-/// The error with which it ends.
+/// Logs the failure and returns the error to exit with.
 pub(crate) fn fatal(reason: &str) -> ApiError {
     tracing::error!(
         event = "fatal",
@@ -21,7 +23,7 @@ pub(crate) fn fatal(reason: &str) -> ApiError {
     )
 }
 
-/// What to mend, by the number that errors of the operating system end with.
+/// Returns the error code and suggested fix for the OS error number in `reason`.
 fn refused(reason: &str) -> Option<(Code, &'static str)> {
     let number = reason.rsplit_once("(os error ")?.1.split(')').next()?;
     let mend = match number.parse::<i32>().ok()? {

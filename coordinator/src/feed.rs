@@ -1,5 +1,7 @@
-//! The updates of the last log entries that this node applied, for watches to go on from. In memory: it
-//! begins at the snapshot that the node started from. All coordinators have the same for the same entry.
+//! In-memory buffer of the updates from recently applied log entries, from which watches resume.
+//!
+//! It starts at the snapshot that the node started from. All coordinators produce the same updates
+//! for an entry.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -7,12 +9,12 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use coordinator_core::{Cluster, Happened, Update};
 use proto_types::{ClusterId, LogIndex, LogTime};
 
-/// Updates that are kept: an hour of a thousand clusters with a point a minute each.
+/// Number of updates retained: one hour for a thousand clusters with one backup per minute each.
 const KEPT: usize = 60_000;
-/// Removed points that take the room of one update.
+/// Number of pruned backups that count as one update.
 const REMOVED_PER_UPDATE: usize = 16;
 
-/// What one log entry did.
+/// The updates caused by one log entry.
 #[derive(Debug)]
 pub(crate) struct Entry {
     pub(crate) index: LogIndex,
@@ -30,21 +32,22 @@ impl Entry {
     }
 }
 
-/// What is asked for is not kept; all after this index is.
+/// The requested updates are no longer retained. All updates after this index are.
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Gone(pub(crate) LogIndex);
 
 #[derive(Default)]
 struct Kept {
-    /// All after this index is here.
+    /// All updates after this index are retained.
     floor: LogIndex,
     entries: VecDeque<Arc<Entry>>,
     weight: usize,
-    /// One row for all updates of a cluster that need its name and labels only: each point makes another.
+    /// One shared row per cluster for updates that need only its name and labels. Otherwise each
+    /// backup would retain another copy.
     rows: BTreeMap<ClusterId, Arc<Cluster>>,
 }
 
-/// See the module.
+/// A shared handle to the buffer of recent updates.
 #[derive(Clone, Default)]
 pub(crate) struct Feed(Arc<Mutex<Kept>>);
 
@@ -53,12 +56,12 @@ impl Feed {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Nothing is known of what happened up to `index`.
+    /// Clears the buffer, so that it covers only entries after `index`.
     pub(crate) fn begin_after(&self, index: LogIndex) {
         *self.lock() = Kept { floor: index, ..Kept::default() };
     }
 
-    /// Notes what an entry did, before anybody can see its state.
+    /// Records an entry's updates. Call this before the resulting state is published.
     pub(crate) fn push(&self, mut entry: Entry) {
         if entry.updates.is_empty() {
             return;
@@ -81,7 +84,7 @@ impl Feed {
         }
     }
 
-    /// The first `most` entries that did something after `after` and up to `last`.
+    /// Returns up to `most` entries with updates, after `after` and up to and including `last`.
     pub(crate) fn between(
         &self,
         after: LogIndex,
@@ -97,7 +100,7 @@ impl Feed {
         Ok(entries.take(most).cloned().collect())
     }
 
-    /// The earliest index after which all is here.
+    /// Returns the earliest index from which a watch can resume.
     pub(crate) fn floor(&self) -> LogIndex {
         self.lock().floor
     }

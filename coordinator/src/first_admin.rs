@@ -1,5 +1,8 @@
-//! The first admin comes with the fleet's files, and not by a token. The leader enrols him by one whose
-//! secret nobody knows, so that he is listed, and what he has becomes void, like everybody's.
+//! Enrolls the first admin, whose certificate is created at fleet initialization instead of through
+//! a token.
+//!
+//! The leader uses a token whose secret is unknown, so that this admin is listed and can be revoked
+//! like any other user.
 
 use std::path::Path;
 
@@ -12,21 +15,21 @@ use proto::identity::{Identity, Party};
 use proto::input_file::InputLimit;
 use proto_types::{ClusterId, Code, LogTime, Sha256, SigningPublicKey};
 
-/// His certificate, beside the root's sealed key.
+/// File name of the admin's certificate, next to the encrypted root key.
 const FILE: &str = "admin.pem";
-/// The token is used at once.
+/// Token lifetime. The token is redeemed immediately.
 const TTL_MS: u64 = 60 * 1000;
 
-/// Whom the state has yet to hear of.
+/// The first admin, who must be added to the replicated state.
 pub(crate) struct FirstAdmin {
     name: String,
-    /// SHA-256 of his certificate.
+    /// SHA-256 of the admin's certificate.
     certificate: [u8; 32],
     ends: LogTime,
 }
 
 impl FirstAdmin {
-    /// From his certificate (PEM).
+    /// Parses the admin's PEM certificate.
     pub(crate) fn from_pem(pem: &[u8]) -> Result<Self, ApiError> {
         let chain = certificates_of(pem)?;
         let Party::Operator { name, .. } = Identity::from_certificate(&chain[0])?.party else {
@@ -36,7 +39,8 @@ impl FirstAdmin {
         Ok(Self { name, certificate: Sha256::digest(&chain[0]), ends })
     }
 
-    /// The one whose certificate lies beside the sealed key; fleets of older programs have none.
+    /// Loads the certificate next to the encrypted root key. Fleets initialized by older versions
+    /// have none.
     pub(crate) fn beside(sealed: &Path) -> Result<Option<Self>, ApiError> {
         let path = sealed.with_file_name(FILE);
         let read = match InputLimit::PEM.read(&path) {
@@ -50,7 +54,8 @@ impl FirstAdmin {
         })
     }
 
-    /// What enrols him, in a fleet that has its authority; nothing once his name is known.
+    /// Returns the commands that enroll the admin, or none if the name is already known. The fleet
+    /// must have its CA.
     pub(crate) fn owed(&self, state: &State) -> Vec<Command> {
         if state.party(&PartyId::Operator(self.name.clone())).is_some() {
             return Vec::new();

@@ -1,19 +1,20 @@
-//! How new this fleet is, as every answer says it (`proto::generation`). When it was restored stands in the
-//! id of that restore: so the state has it without a row of its own.
+//! The fleet's restore generation, which every response carries (`proto::generation`).
+//!
+//! The time of a restore is encoded in the restore's ID, so the state needs no extra row for it.
 
 use coordinator_core::State;
 use proto::env::Env;
 use proto::generation::Generation;
 use proto_types::{LeaseId, LogTime};
 
-/// In front of the time. Ids of restores by older programs are random, and of one in many millions this
-/// and a year that is possible would be read.
+/// Prefix that marks an ID as containing a timestamp. Older versions used random IDs, of which
+/// about one in many millions has both this prefix and a plausible time.
 const MARK: [u8; 2] = *b"at";
 const TIME: std::ops::Range<usize> = 2..8;
-/// From 2026 to 2100.
+/// Plausible restore times: the years 2026 to 2100, in Unix milliseconds.
 const POSSIBLE: std::ops::Range<u64> = 1_767_225_600_000..4_102_444_800_000;
 
-/// The id of a restore that begins now.
+/// Returns an ID for a restore that begins now.
 pub(crate) fn restore_id(env: &Env) -> LeaseId {
     let mut bytes = *LeaseId::random(&*env.random).as_bytes();
     bytes[..MARK.len()].copy_from_slice(&MARK);
@@ -28,8 +29,8 @@ fn restored_at(id: LeaseId) -> Option<LogTime> {
     is_time.then(|| LogTime::from_millis(millis))
 }
 
-/// `None`: a fleet without clusters is new to everybody, and whoever knows its generation from before the
-/// loss waits for what it will be.
+/// Returns the fleet's generation, or `None` if it has no clusters. An empty fleet may be about to
+/// be restored, so clients that know the earlier generation wait for the new one.
 pub(crate) fn of(state: &State) -> Option<Generation> {
     state.clusters().next()?;
     let fleet = state.fleet()?;

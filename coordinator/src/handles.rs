@@ -1,22 +1,22 @@
-//! How many of the files that this process may have open are for connections. Each takes one, and a coordinator
-//! that has none left for its log has to end.
+//! Fits the connection and upload limits to the process's open file limit.
+//!
+//! Each connection uses a file descriptor, and a coordinator that has none left for its log must
+//! exit.
 
 use proto::ApiError;
 use proto_types::Code;
 
 use crate::config::Limits;
 
-/// With fewer it does not start.
+/// Minimum open file limit required to start.
 const LEAST: u64 = 64;
-/// So many are for its own files, or half of all where there are few.
+/// Descriptors reserved for the coordinator's own files, capped at half of the limit.
 const OWN: u64 = 2048;
-/// An upload is a file here and on each peer, and those of the peers are files here.
+/// Descriptors reserved per upload. An upload opens a file here and on each peer, and the peers'
+/// uploads open files here.
 const OWN_PER_UPLOAD: u64 = 8;
 
-/// The limits of a process that may have `open_max` files open.
-///
-/// # Errors
-/// When that is too few for any coordinator.
+/// Lowers `limits` to fit `open_max` open files. Fails if that is too few to run a coordinator.
 pub fn fit(limits: Limits, open_max: u64) -> Result<Limits, ApiError> {
     if open_max < LEAST {
         return Err(ApiError::new(

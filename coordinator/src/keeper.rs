@@ -1,9 +1,9 @@
-//! Keeps this node's bundles: takes them from agents and peers, claims them for uploads, reads,
-//! repairs, scrubs and removes them. Cannot open one.
+//! Manages this node's bundles: receives them from agents and peers, claims them for uploads, and
+//! reads, repairs, scrubs and deletes them. It cannot decrypt them.
 //!
-//! Claims and deletions are serialised by one gate (invariant B2): a bundle is acknowledged only
-//! while its upload lease is live in a state applied at least to the lease's index, and what an
-//! ended upload left behind is deleted only under the same gate.
+//! One lock, the gate, serializes claims and deletions (invariant B2). A bundle is acknowledged
+//! only while its upload lease is live in a state applied at least up to the lease's index. The
+//! leftovers of an ended upload are deleted only under the same lock.
 
 mod books;
 mod bucket;
@@ -55,38 +55,38 @@ pub(crate) use inventory::Look;
 pub(crate) use room::ended_by_full_disk;
 pub(crate) use sweep::{keep_house, left_behind};
 
-/// Sealed bytes as they arrive, at most 1 MiB a piece.
+/// A stream of encrypted bundle chunks of at most 1 MiB each.
 pub(crate) type Pieces = Pin<Box<dyn Stream<Item = Result<Bytes, ApiError>> + Send>>;
 
-/// A bundle on its way in, under an upload lease.
+/// An incoming bundle under an upload lease.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Upload {
-    /// The upload.
+    /// The upload lease.
     pub(crate) lease: LeaseId,
-    /// Where in the log the lease was opened.
+    /// Log index at which the lease was opened.
     pub(crate) lease_index: LogIndex,
-    /// The bundle's name.
+    /// The bundle's ID.
     pub(crate) bundle: BundleId,
-    /// Its length.
+    /// Total size of the bundle.
     pub(crate) bytes: u64,
-    /// Where the stream begins: bytes before are on this node already.
+    /// Offset at which the stream begins. This node already has the earlier bytes.
     pub(crate) offset: u64,
 }
 
-/// Where this node keeps what it keeps.
+/// The storage backends of this node.
 pub(crate) struct Stores {
     pub(crate) store: Arc<dyn BundleStore>,
-    /// Of whatever generation.
+    /// The bucket store, not yet bound to a generation.
     pub(crate) bucket: Option<BucketBundleStore>,
     pub(crate) ledger: Arc<dyn Ledger>,
-    /// What comes by the log, into `store`.
+    /// Writes the bundles that arrive in log entries to `store`.
     pub(crate) carried: Carried,
     pub(crate) snapshots: SnapshotStore,
-    /// The disk, with the room on it that others cannot take.
+    /// The disk, with reserved space that other programs cannot use.
     pub(crate) room: ReservedDisk,
 }
 
-/// Everything this node does with bundles. Cheap to clone.
+/// Entry point for all bundle operations on this node. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Keeper {
     inner: Arc<Inner>,
@@ -96,50 +96,49 @@ struct Inner {
     env: Env,
     this: NodeId,
     store: Arc<dyn BundleStore>,
-    /// Where bundles are kept once an admin says so; a generation has to be chosen.
+    /// Stores bundles once an admin moves them to the bucket. Select a generation before use.
     bucket: Option<BucketBundleStore>,
     ledger: Arc<dyn Ledger>,
     carried: Carried,
-    /// When this node last said which of the bundles that came by the log it has, in elapsed
-    /// milliseconds.
+    /// When this node last reported which inline bundles it holds, in elapsed milliseconds.
     named: AtomicU64,
     snapshots: SnapshotStore,
     room: ReservedDisk,
-    /// When it was last looked at how fast the disk fills, in elapsed milliseconds; 0: never.
+    /// When the disk usage forecast was last updated, in elapsed milliseconds, or 0 if never.
     looked_ahead: AtomicU64,
-    /// What was seen then.
+    /// The latest disk usage forecast.
     outlook: Mutex<Option<room::Outlook>>,
-    /// How far the log was when this process first knew all of it. Claims of uploads that began before may
-    /// have been lost with the ledger.
+    /// Log index at which this process first caught up. Claims of earlier uploads may have been
+    /// lost with the ledger.
     started: std::sync::OnceLock<LogIndex>,
     raft: RaftNode,
     peers: Peers,
-    /// Serialises acknowledgement and deletion. Work on a blocking thread takes the guard with
-    /// it: a request that is cancelled, or the end of the housekeeping, must not open the gate
-    /// while files are still being deleted.
+    /// Serializes acknowledgment and deletion. Work on a blocking thread owns the guard, so that a
+    /// canceled request or stopped housekeeping cannot release the lock while files are still being
+    /// deleted.
     gate: Arc<tokio::sync::Mutex<()>>,
-    /// What this node left in the bucket for the others to see.
+    /// The probe that this node wrote to the bucket for the other coordinators to find.
     sign: tokio::sync::Mutex<sign::Sign>,
-    /// What is in the bucket, by the last list of it.
+    /// The bucket's contents as of the last listing.
     looks: inventory::Looks,
-    /// Bundles being written now: nobody else writes or repairs them meanwhile.
+    /// Bundles that are being written. No other task writes or repairs them in the meantime.
     receiving: Mutex<BTreeSet<BundleId>>,
-    /// Wakes those who wait for the end of such a write.
+    /// Notified when such a write ends.
     received: Notify,
-    /// When a bundle was last found whole, in elapsed milliseconds.
+    /// When each bundle was last verified, in elapsed milliseconds.
     verified: Mutex<HashMap<BundleId, u64>>,
-    /// The same of objects, by generation.
+    /// When each bucket object was last verified, by bundle and generation.
     verified_objects: Mutex<HashMap<(BundleId, LogIndex), u64>>,
     /// Cloned by every snapshot that is being saved: no pruned object is deleted meanwhile.
     saving_snapshot: Arc<()>,
-    /// Wakes the housekeeping.
+    /// Wakes the housekeeping task.
     wake: Notify,
-    /// Why this node must end, once a durable path has failed (invariant R3).
+    /// The reason why this node must exit, set after a durable write fails (invariant R3).
     fatal: watch::Sender<Option<String>>,
 }
 
-/// Marks a bundle as being written until its last clone is dropped. The thread that writes holds
-/// one, so that a cancelled request's successor does not write beside it.
+/// Marks a bundle as being written until the last reference is dropped. The writer thread holds
+/// one, so that a retry of a canceled request cannot write concurrently.
 struct Receiving {
     inner: Arc<Inner>,
     bundle: BundleId,
@@ -152,7 +151,7 @@ impl Drop for Receiving {
     }
 }
 
-/// A poisoned lock only says that some thread panicked between two consistent states.
+/// Locks the mutex, ignoring poisoning, because a panic leaves the data in a consistent state.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -173,7 +172,7 @@ impl Inner {
         }
     }
 
-    /// Notes a whole bundle in the ledger.
+    /// Records an intact bundle in the ledger.
     fn note_held(&self, bundle: BundleId, bytes: u64) -> Result<(), ApiError> {
         let row = BundleRow { bytes, last_scrubbed: Some(self.env.clock.now()) };
         self.noted(self.ledger.put_bundle(&bundle, row))
@@ -237,19 +236,19 @@ impl Keeper {
             .map_err(|error| ApiError::new(Code::Internal, error.to_string()))?
     }
 
-    /// Whether this node has the whole bundle on stable storage.
+    /// Returns whether this node has the complete bundle on stable storage.
     async fn holds(&self, bundle: BundleId) -> Result<bool, ApiError> {
         self.blocking("look-up", move |inner| inner.store.contains(&bundle).map_err(store_error))
             .await
     }
 
-    /// The signed header of a bundle this node holds.
+    /// Returns the signed header of a bundle that this node holds.
     pub(crate) async fn header(&self, bundle: BundleId) -> Result<SignedHeader, ApiError> {
         self.blocking("read-header", move |inner| inner.store.header(&bundle).map_err(store_error))
             .await
     }
 
-    /// How much of a bundle this node has: its length and true when it is complete.
+    /// Returns how many bytes of a bundle this node has, and whether it is complete.
     pub(crate) async fn upload_offset(&self, bundle: BundleId) -> Result<(u64, bool), ApiError> {
         self.blocking("read-offset", move |inner| {
             if let Some(bytes) = inner.store.size(&bundle).map_err(store_error)? {
@@ -262,7 +261,7 @@ impl Keeper {
         .await
     }
 
-    /// Number and bytes of bundles here, and free bytes of the disk.
+    /// Returns the number of bundles on this node, their total size, and the free disk space.
     pub(crate) async fn usage(&self) -> Result<(u64, u64, u64), ApiError> {
         let bundles =
             self.blocking("read-usage", |inner| inner.noted(inner.ledger.bundles())).await?;
@@ -270,18 +269,18 @@ impl Keeper {
         Ok((bundles.len() as u64, bytes, self.space().await?.free_bytes))
     }
 
-    /// Has the housekeeping look again soon.
+    /// Wakes the housekeeping task.
     pub(crate) fn wake(&self) {
         self.inner.wake.notify_one();
     }
 }
 
-/// What a storage error means to whoever asked over the network.
+/// Converts a storage error to an API error.
 fn store_error(error: storage::bundles::BundleError) -> ApiError {
     ApiError::new(error.code(), chain(&error))
 }
 
-/// An error with all its causes in one sentence.
+/// Formats an error and its chain of causes on one line.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();
@@ -293,5 +292,5 @@ pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     text
 }
 
-/// Per bundle the nodes that have it.
+/// The nodes that hold each bundle.
 pub(crate) type Holders = BTreeMap<BundleId, Vec<NodeId>>;

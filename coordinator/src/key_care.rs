@@ -1,5 +1,5 @@
-//! What the leader does about keys by itself: ends a rotation of the recovery key that is done, and
-//! tells people when too few holders showed their shares.
+//! The leader's key maintenance: finishes a completed recovery key rotation, and raises findings
+//! for overdue share attestations, late key erasures and unfinished CA rotations.
 
 use coordinator_core::finding_kinds::{
     AUTHORITY_OVERLAPS, KEYS_NOT_ERASED, RECOVERY_SHARES_NOT_ATTESTED,
@@ -7,12 +7,12 @@ use coordinator_core::finding_kinds::{
 use coordinator_core::{Command, KeysCommand, Scope, State, Topic};
 use proto_types::{LogTime, count};
 
-/// A coordinator that runs needs seconds.
+/// Time allowed for key erasure. A running coordinator needs only seconds.
 const ERASED_WITHIN_MS: u64 = 60 * 60 * 1000;
 
-/// What is owed now; the next round asks again.
+/// Returns the next command that is due, if any. The leader calls this every round.
 pub(crate) fn due(state: &State, now: LogTime) -> Option<Command> {
-    // Walks the bundles, so only while it matters.
+    // This scans all bundles, so do it only during a rotation.
     if state.is_rotating() && state.wraps_owed().next().is_none() {
         return Some(Command::Keys(Box::new(KeysCommand::FinishRotation)));
     }
@@ -22,7 +22,7 @@ pub(crate) fn due(state: &State, now: LogTime) -> Option<Command> {
     shares(state, now)
 }
 
-/// Holders of whom too few have shown their share.
+/// Updates the finding for too few attested recovery key shares.
 fn shares(state: &State, now: LogTime) -> Option<Command> {
     let finding = Topic::of_fleet(&RECOVERY_SHARES_NOT_ATTESTED);
     let attested = state.attested(now);
@@ -39,7 +39,8 @@ fn shares(state: &State, now: LogTime) -> Option<Command> {
     finding.settle(state, due)
 }
 
-/// Coordinators that have had an hour and have not said that a deleted cluster's keys are gone.
+/// Updates the finding for coordinators that have not confirmed a deleted cluster's key erasure
+/// within an hour.
 fn erasures(state: &State, now: LogTime) -> Option<Command> {
     state.erasures().find_map(|(act, row)| {
         let silent: Vec<String> = state.silent_on(row).map(|node| node.to_string()).collect();
@@ -56,7 +57,8 @@ fn erasures(state: &State, now: LogTime) -> Option<Command> {
     })
 }
 
-/// Everybody has moved on to the newest certificate authority, and the one before still counts.
+/// Updates the finding for a previous CA that is still trusted although every principal uses the
+/// new one.
 fn overlap(state: &State) -> Option<Command> {
     let is_ready =
         state.authority_overlaps() && state.left_behind(state.log_time()).next().is_none();

@@ -1,5 +1,7 @@
-//! What only the leader does by itself: creating the fleet's state in an empty log, and ending
-//! leases and sessions whose time is over. Every end is a log entry, decided again by `apply`.
+//! The leader's maintenance loop: initializes the fleet in an empty log, and expires leases and
+//! sessions.
+//!
+//! Every expiry is a log entry, which `apply` validates again.
 
 use std::time::Duration;
 
@@ -24,10 +26,10 @@ use crate::service::core_request;
 use crate::silent::SilenceWatch;
 use crate::telemetry;
 
-/// Between two looks at the leases: an expired one may live this much longer, which harms nobody.
+/// Interval between rounds. An expired lease may last this much longer, which is harmless.
 const ROUND: Duration = Duration::from_secs(2);
 
-/// Leads, as often as this node is the leader, until dropped.
+/// Runs maintenance whenever this node is the leader, until the future is dropped.
 pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &RaftNode) {
     let mut leader = None;
     let mut has_lost_majority = false;
@@ -49,7 +51,7 @@ pub(crate) async fn lead(config: &Config, authority: Option<&Authority>, raft: &
         if status.is_leader
             && let Err(error) = round(config, authority, raft, &mut absent, &mut silence).await
         {
-            // What time does not heal, somebody must hear of; and not ten times a second.
+            // A permanent error needs a warning, but not ten times per second.
             if error.is_retryable() {
                 tracing::debug!(%error, "leader maintenance did not finish; will retry");
             } else {
@@ -75,7 +77,7 @@ async fn round(
 ) -> Result<(), ApiError> {
     let state = raft.local().state;
     if state.fleet().is_none() {
-        // So that the audit log begins with it.
+        // Raise the feature level first, so that the audit log begins with the initialization.
         if raft.rises_to_audit_log().await {
             return Ok(());
         }
@@ -94,7 +96,7 @@ async fn round(
         }
         return Ok(());
     }
-    // A file that cannot be read holds up nothing else.
+    // An unreadable policy file must not block the other steps.
     let first_policies = retention::bring_first(config, raft).await;
     membership::drive(config.node_id, raft).await?;
     let now = raft.log_time_now().await;
@@ -107,7 +109,8 @@ async fn round(
     if state.time_is_frozen() {
         return Ok(());
     }
-    // What these take away a snapshot may be reading; all else goes on meanwhile.
+    // Pending changes can delete bundles that a snapshot is reading, so they wait. The other steps
+    // continue.
     let acts = if raft.keeps_bundles() { Vec::new() } else { state.acts_due(now) };
     for act in acts {
         let command = Command::PerformAct(PerformAct { act });

@@ -1,7 +1,7 @@
-//! The coordinator: a member of the Raft fleet that keeps the state of every backup and its
-//! sealed bytes. It cannot open a bundle (the package does not know the crate that can).
+//! The coordinator: a Raft member that stores the state and the encrypted bundles of every backup.
+//! It cannot decrypt a bundle, because this crate does not depend on the crate that can.
 //!
-//! [`run`] is the whole program; `cli` calls it.
+//! [`run`] is the entry point, which `cli` calls.
 
 mod absent;
 mod attendance;

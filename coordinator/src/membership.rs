@@ -1,5 +1,5 @@
-//! What the leader does to make Raft's membership what the replicated state says: one step per
-//! round, each of which may be repeated by the next leader.
+//! Reconciles Raft's membership with the replicated state. The leader takes one step per round, and
+//! the next leader can safely repeat any step.
 
 use std::collections::BTreeSet;
 
@@ -11,7 +11,7 @@ use crate::config::Member;
 use crate::raft::{Membership, RaftNode};
 use crate::service::core_request;
 
-/// Whether there is something to do, so that the next round comes soon.
+/// Returns whether there is work to do, in which case the next round should follow soon.
 pub(crate) fn is_owed(raft: &RaftNode, state: &State) -> bool {
     let members = raft.membership().members;
     state.change().is_some()
@@ -21,15 +21,15 @@ pub(crate) fn is_owed(raft: &RaftNode, state: &State) -> bool {
         || state.nodes().any(|row| has_moved(row, members.get(&row.id)))
 }
 
-/// Whether Raft knows the node at another address than it was moved to.
+/// Returns whether Raft has an outdated address for the node.
 fn has_moved(row: &NodeRow, member: Option<&Member>) -> bool {
     row.state == NodeState::Admitted && member.is_some_and(|m| m.address != row.address)
 }
 
-/// One round. Waiting is no error: the next round looks again.
+/// Runs one round. Having to wait is not an error, because the next round checks again.
 pub(crate) async fn drive(this: NodeId, raft: &RaftNode) -> Result<(), ApiError> {
-    // At a confirmed index: a leader that is new may have applied less than its log holds, and
-    // must not make a membership of the past again.
+    // Read at a confirmed index. A new leader may not have applied its whole log, and must not
+    // reinstate an old membership.
     let view = raft.applied(raft.read_index().await?).await?;
     let state = &view.state;
     let now = raft.membership();
@@ -47,7 +47,7 @@ pub(crate) async fn drive(this: NodeId, raft: &RaftNode) -> Result<(), ApiError>
                 raft.readdress(row.id, member).await?;
                 tracing::info!(event = "node_moved", node = row.id.get(), address = row.address);
             }
-            // It may not have heard of it yet: then it asks (`wiped::until_removed`).
+            // A node that has not learned of its removal yet finds out by asking its peers.
             NodeState::Removed if is_member && !voting.contains(&row.id) => {
                 raft.forget(row.id).await?;
                 tracing::info!(event = "node_forgotten", node = row.id.get());
@@ -76,8 +76,8 @@ async fn step(
         return Ok(());
     }
     if !change.sealed {
-        // Not before the new voters can decide something: once sealed it cannot be given up, and a
-        // majority that does not answer would be the end of every write.
+        // Seal only when the new voters can form a quorum. A sealed change cannot be aborted, and
+        // an unresponsive quorum would block all writes.
         let ready: BTreeSet<NodeId> =
             change.voters.iter().copied().filter(|node| raft.is_ready(*node)).collect();
         let coming_ready = change.voters.difference(voting).all(|node| ready.contains(node));
@@ -95,7 +95,7 @@ async fn step(
         }
         return Ok(());
     }
-    // Who goes does not lead the way: the next leader makes the change.
+    // A leader that is being removed transfers leadership, and the next leader makes the change.
     if !change.voters.contains(&this) {
         raft.hand_over().await;
         return Ok(());

@@ -1,5 +1,5 @@
-//! What one coordinator's data directory holds, read without any coordinator running and without
-//! changing a byte of it (invariant A1): the state as of its snapshot and log, and the bundles.
+//! Read-only access to the data directory of a stopped coordinator (invariant A1): the state
+//! rebuilt from its snapshot and log, and its bundles.
 
 mod choose;
 
@@ -22,57 +22,59 @@ use crate::service::convert;
 
 pub use choose::{Lack, Which};
 
-/// An opened data directory of a coordinator that does not run. Holds its lock, so that none can
-/// be started on it meanwhile.
+/// An open data directory of a stopped coordinator. It holds the directory's lock, so that no
+/// coordinator can start on it.
 pub struct Offline {
     about: About,
     state: State,
     bundles: FileBundleStore,
-    /// What the log still has besides, or instead: a power cut may have taken the files.
+    /// Inline bundles that are still in the log. A power failure may have lost their files.
     in_log: BTreeMap<BundleId, Vec<u8>>,
-    /// What each bundle that was looked at lacks; read once, however many points need it.
+    /// Cached problem of each checked bundle, so that it is read only once however many backups
+    /// need it.
     looked_at: Mutex<BTreeMap<BundleId, Option<&'static str>>>,
 }
 
-/// What is known of the directory as a whole.
+/// Summary of a data directory.
 #[derive(Debug, Clone)]
 pub struct About {
-    /// The fleet.
+    /// Fleet ID.
     pub fleet: FleetId,
-    /// Its name.
+    /// Fleet name.
     pub fleet_name: String,
-    /// The coordinator.
+    /// The coordinator's node ID.
     pub node: NodeId,
-    /// The last log entry that is there.
+    /// Index of the last log entry.
     pub last_index: LogIndex,
-    /// Up to here the log is known to be committed. What comes after was written down here, and
-    /// may or may not have been acknowledged to anybody.
+    /// Highest index known to be committed. Later entries were written here but may never have been
+    /// acknowledged.
     pub committed_index: LogIndex,
-    /// Log time of the last entry: nothing here is newer.
+    /// Log time of the last entry. Nothing in the directory is newer.
     pub log_time: LogTime,
-    /// What is damaged and was passed over, in words.
+    /// Descriptions of damaged data that was skipped.
     pub problems: Vec<String>,
 }
 
-/// A recovery point that is in the state.
+/// A backup in the offline state.
 #[derive(Debug, Clone)]
 pub struct OfflinePoint {
-    /// All that is known of it, with its bundles.
+    /// The backup's metadata, including its bundles.
     pub point: v1::Point,
-    /// Whether it is known to have been committed, and not only written down here.
+    /// Whether the backup is known to be committed, and not only written to this node's log.
     pub committed_known: bool,
-    /// Whether every source of it was proved.
+    /// Whether every source is complete.
     pub proved: bool,
-    /// The bundles that are missing or damaged here. It restores only if there are none.
+    /// The bundles that are missing or damaged here. The backup can be restored only if there are
+    /// none.
     pub lacks: Vec<Lack>,
 }
 
-/// What was asked for.
+/// The backups that match a selection.
 #[derive(Debug, Clone, Default)]
 pub struct Chosen {
-    /// Complete points, newest first.
+    /// Backups whose bundles are all intact, newest first.
     pub complete: Vec<OfflinePoint>,
-    /// Points that were asked for, or are better than the one given instead, and lack something.
+    /// Backups with missing or damaged bundles that were requested or would have been preferred.
     pub incomplete: Vec<OfflinePoint>,
 }
 
@@ -80,7 +82,7 @@ fn error_of(code: Code, error: &dyn std::error::Error) -> ApiError {
     ApiError::new(code, chain(error))
 }
 
-/// The parts that could be read, and what could not be.
+/// Reads the snapshot and the log, and lists the parts that could not be read.
 fn read_parts(
     home: &DataDir,
 ) -> Result<(Option<StoredSnapshot>, LogContents, Vec<String>), ApiError> {
@@ -89,7 +91,7 @@ fn read_parts(
     let mut problems: Vec<String> = damaged.iter().map(|error| chain(error)).collect();
     let log = match LogContents::read(home) {
         Ok(log) => log,
-        // Better old than nothing: the snapshot has checksums of its own.
+        // An older state is better than none, and the snapshot has its own checksums.
         Err(error) if error.code() == Code::Damaged && snapshot.is_some() => {
             problems
                 .push(format!("{}; changes after the Raft snapshot are not shown", chain(&error)));
@@ -101,11 +103,10 @@ fn read_parts(
 }
 
 impl Offline {
-    /// Opens a data directory for looking. Blocking.
+    /// Opens a data directory read-only. This call blocks.
     ///
-    /// # Errors
-    /// `BUSY` while a coordinator runs on it; when it is no data directory, is damaged beyond what
-    /// can be passed over, or was written by a newer program.
+    /// Fails with `BUSY` while a coordinator runs on it. It also fails if the path is not a data
+    /// directory, is too damaged to use, or was written by a newer version.
     pub fn open(path: &Path) -> Result<Self, ApiError> {
         let home = DataDir::open_any(Arc::new(ReadOnlyDisk), path)
             .map_err(|error| error_of(error.code(), &error))?;
@@ -152,20 +153,20 @@ impl Offline {
         Ok(Self { about, state, bundles, in_log: carried, looked_at: Mutex::default() })
     }
 
-    /// What is known of the directory as a whole.
+    /// Returns the summary of the directory.
     #[must_use]
     pub const fn about(&self) -> &About {
         &self.about
     }
 
-    /// The certificate of the fleet's root and its sealed private key, if the state has them.
+    /// Returns the fleet's root certificate and encrypted root key, if the state has them.
     #[must_use]
     pub fn authority(&self) -> Option<(&[u8], &[u8])> {
         let authority = self.state.authority()?;
         Some((&authority.root_certificate, &authority.sealed_root_key))
     }
 
-    /// Names of all workload clusters, sorted.
+    /// Returns the names of all clusters, sorted.
     #[must_use]
     pub fn clusters(&self) -> Vec<String> {
         let mut names: Vec<String> = self.state.clusters().map(|c| c.name.clone()).collect();
@@ -173,11 +174,10 @@ impl Offline {
         names
     }
 
-    /// Finds the points that are asked for, and reads every bundle that they need. Blocking, and
-    /// as long as that takes.
+    /// Selects backups and verifies every bundle that they need. This call blocks and may take a
+    /// long time.
     ///
-    /// # Errors
-    /// `CLUSTER_NOT_FOUND`, `POINT_NOT_FOUND`, or when the disk says no.
+    /// Fails with `CLUSTER_NOT_FOUND`, `POINT_NOT_FOUND` or an I/O error.
     pub fn choose(&self, cluster: &str, which: Which) -> Result<Chosen, ApiError> {
         let Some(row) = self.state.cluster_named(cluster) else {
             return Err(ApiError::new(
@@ -207,7 +207,7 @@ impl Offline {
         }
     }
 
-    /// What is wrong with a bundle's file, in words, if anything is.
+    /// Describes the problem with a bundle's file, if there is one.
     fn problem_of(&self, bundle: &BundleId, bytes: u64) -> Result<Option<&'static str>, ApiError> {
         if self.in_log.contains_key(bundle) {
             return Ok(None);
@@ -223,7 +223,7 @@ impl Offline {
                 Ok(()) => None,
                 Err(BundleError::Damaged { .. }) => Some("is damaged here"),
                 Err(BundleError::NotFound { .. }) => Some("is not here"),
-                // A bad sector is damage too: the other points may still be whole.
+                // Treat a bad sector as damage, because other backups may still be intact.
                 Err(BundleError::Io { .. }) => Some("cannot be read here"),
                 Err(error) => return Err(error_of(error.code(), &error)),
             },
@@ -233,10 +233,7 @@ impl Offline {
         Ok(problem)
     }
 
-    /// Part of a bundle's file. Blocking.
-    ///
-    /// # Errors
-    /// When it is not here, or the disk says no.
+    /// Reads part of a bundle. This call blocks.
     pub fn read(&self, bundle: BundleId, offset: u64, max: usize) -> Result<Vec<u8>, ApiError> {
         if let Some(bytes) = self.in_log.get(&bundle) {
             let from = usize::try_from(offset).unwrap_or(usize::MAX).min(bytes.len());

@@ -1,6 +1,7 @@
-//! Opens what a coordinator keeps on disk, in the order in which one part proves the next: the
-//! directory, the log, the snapshots, the bundles, the ledger. Refuses in words what is damaged
-//! or of somebody else, and never starts empty where there was something.
+//! Opens a coordinator's storage at startup, in an order in which each part validates the next:
+//! data directory, log, snapshots, bundles, ledger.
+//!
+//! Damaged or foreign data causes a descriptive error. A node that had data never starts empty.
 
 use std::sync::Arc;
 
@@ -22,9 +23,9 @@ use crate::config::Config;
 use crate::divergence;
 use crate::keeper::chain;
 
-/// The opened parts. Together they hold the directory's lock.
+/// The opened storage components, which together hold the directory's lock.
 pub(crate) struct Opened {
-    /// The disk below all of them.
+    /// The disk underlying all components.
     pub(crate) room: ReservedDisk,
     pub(crate) home: DataDir,
     pub(crate) log: RaftLogStore,
@@ -33,7 +34,8 @@ pub(crate) struct Opened {
     pub(crate) ledger: Arc<dyn Ledger>,
 }
 
-/// This part of what must stay free on the disk is kept beside it, where no other program can take it.
+/// The disk reserve divided by this value is set aside in addition, where other programs cannot use
+/// it.
 const KEPT_PART: u64 = 4;
 
 fn refusal(code: Code, error: &dyn std::error::Error) -> ApiError {
@@ -42,29 +44,30 @@ fn refusal(code: Code, error: &dyn std::error::Error) -> ApiError {
 
 type OpenLedger = fn(&DataDir) -> Result<Arc<dyn Ledger>, LedgerError>;
 
-/// Sees each state that a node has applied, before anybody acts on it: for a simulation's checks.
+/// Callback that sees each applied state before it is published. Simulations use it to check
+/// invariants.
 pub type Witness = Arc<dyn Fn(&State, LogIndex, &Voters) + Send + Sync>;
 
-/// The disk that is handed in: file layer, the log's thread, and where the ledger is. A
-/// simulation hands in its own three.
+/// The injectable storage dependencies: file system, log writer thread and ledger. A simulation
+/// supplies its own.
 #[derive(Clone)]
 pub struct Machine {
-    /// All durable files but the ledger's.
+    /// File system for all durable files except the ledger.
     pub disk: Arc<dyn Disk>,
-    /// Where the log's writer runs.
+    /// Runs the log writer.
     pub driver: Driver,
-    /// How the log cuts its files and what it keeps in memory.
+    /// Segment size and cache settings of the log.
     pub log: LogOptions,
-    /// Opens the ledger, which is never the only copy of anything.
+    /// Opens the ledger, which never holds the only copy of any data.
     pub open_ledger: OpenLedger,
-    /// Takes the place of the bucket that the config names.
+    /// Overrides the bucket from the config.
     pub bucket: Option<Bucket>,
-    /// Who looks at what is applied; usually nobody.
+    /// Optional observer of applied states.
     pub witness: Option<Witness>,
 }
 
 impl Machine {
-    /// The operating system's disk and threads, and the ledger on sled.
+    /// Uses the operating system's disk and threads, and a sled ledger.
     #[must_use]
     pub fn system() -> Self {
         Self {
@@ -82,7 +85,7 @@ impl Machine {
     }
 }
 
-/// Opens all parts on a blocking thread.
+/// Opens all components on a blocking thread.
 pub(crate) async fn open(config: &Config, env: &Env, machine: Machine) -> Result<Opened, ApiError> {
     let config = config.clone();
     env.blocking("open-data", move || open_blocking(&config, machine))
@@ -118,7 +121,7 @@ fn open_blocking(config: &Config, machine: Machine) -> Result<Opened, ApiError> 
     let bundles =
         FileBundleStore::open(&home, options).map_err(|error| refusal(error.code(), &error))?;
     let held = bundles.list().map_err(|error| refusal(error.code(), &error))?;
-    // It has no part in that room by itself.
+    // The ledger cannot use the reserved space directly, so release some and retry.
     let ledger = loop {
         match open_ledger(&home) {
             Err(error) if error.code() == Code::NoSpace && room.give() => {}

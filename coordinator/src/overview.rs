@@ -1,5 +1,7 @@
-//! Keeps the metrics fresh that nothing counts as it happens: where this node stands, its disk and its process, and
-//! the clusters and findings of the state as it has applied it. Only where metrics are served.
+//! Periodically refreshes the gauges that no event updates: Raft status, disk, process, and the
+//! clusters and findings in the applied state.
+//!
+//! It runs only if metrics are served.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,24 +14,26 @@ use crate::attendance::Attendance;
 use crate::service::Shared;
 use crate::telemetry;
 
-/// Between two looks at Raft.
+/// Refresh interval for the Raft gauges.
 const RAFT_EVERY: Duration = Duration::from_millis(500);
-/// Between two looks at the disk, and at least between two at the state.
+/// Refresh interval for the disk gauges, and the minimum interval for the state gauges.
 const EVERY: Duration = Duration::from_secs(1);
-/// A look at the state goes through all points and bundles: it is to take a hundredth of the time,
+/// Ratio of idle time to work. A state scan visits all backups and bundles, and should take 1% of
+/// the time.
 const REST_PER_WORK: u32 = 99;
-/// and still to be news.
+/// Maximum interval between state scans, so that the gauges stay current.
 const REST_MAX: Duration = Duration::from_secs(120);
-/// Agents choose the kinds of their findings, and a series never ends: so many are told apart for each cluster.
+/// Maximum number of distinct finding kinds per cluster. Agents choose the kinds, and a metric
+/// series is never removed.
 const KINDS_MAX: usize = 128;
-/// The kind of all beyond them.
+/// Label for all kinds beyond the limit.
 const OTHER: &str = "other";
 
-/// In the order in which they are counted.
+/// The severities, in the order of the per-severity counts.
 pub(crate) const SEVERITIES: [Severity; 3] =
     [Severity::Info, Severity::Warning, Severity::Critical];
 
-/// Tells it anew, again and again, until dropped.
+/// Refreshes the gauges until the future is dropped.
 pub(crate) async fn tell(shared: &Shared, tls: &TlsMaterial) {
     if shared.config.metrics_listen.is_none() {
         return std::future::pending().await;
@@ -98,28 +102,28 @@ async fn of_state(shared: &Shared) {
     }
 }
 
-/// When an agent of this cluster last said here that it runs.
+/// Returns the time of the last heartbeat that this node received from the cluster's agent.
 fn heard(attendance: &Attendance, id: ClusterId, now: LogTime, now_ms: u64) -> Option<LogTime> {
     let silent_ms = attendance.of(id, now_ms).iter().map(|agent| agent.silent_ms).min()?;
     Some(LogTime::from_millis(now.as_millis().saturating_sub(silent_ms)))
 }
 
-/// What is told of a cluster.
+/// The metric values of one cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct ClusterFigures {
     pub(crate) registered: LogTime,
-    /// When the newest point was committed that is proved, and of which no bundle is lost.
+    /// Commit time of the newest complete backup that has no lost bundles.
     pub(crate) proved: Option<LogTime>,
     pub(crate) points: u64,
     pub(crate) stored_bytes: u64,
-    /// By [`SEVERITIES`].
+    /// Number of findings, in the order of [`SEVERITIES`].
     pub(crate) findings: [u64; 3],
     pub(crate) agent_seen: Option<LogTime>,
-    /// Where the fleet gave the agent its certificate, and has not revoked it.
+    /// Expiry of the agent's certificate, if the fleet issued it and has not revoked it.
     pub(crate) certificate_ends: Option<LogTime>,
 }
 
-/// Whose findings they are.
+/// The scope label of a findings gauge.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Whose {
     Fleet,
@@ -127,7 +131,7 @@ pub(crate) enum Whose {
     Cluster(String),
 }
 
-/// Findings that are counted together.
+/// The labels under which findings are counted together.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Standing {
     pub(crate) whose: Whose,
@@ -135,7 +139,8 @@ pub(crate) struct Standing {
     pub(crate) severity: Severity,
 }
 
-/// Remembers what it told, so that what is gone stops being alerted of. Pure.
+/// Remembers the reported series, so that they can be reset and stop alerting when their subject is
+/// gone. Does no I/O.
 #[derive(Debug, Default)]
 struct Overview {
     clusters: BTreeSet<String>,
@@ -144,7 +149,7 @@ struct Overview {
 }
 
 impl Overview {
-    /// By name; once without figures when it is gone.
+    /// Returns the values for each cluster by name. A deleted cluster is returned once with `None`.
     fn clusters(
         &mut self,
         state: &State,
@@ -178,7 +183,8 @@ impl Overview {
         told
     }
 
-    /// How many stand; once 0 when the last of them has ended.
+    /// Returns the number of open findings per series. A series is returned once with 0 after its
+    /// last finding clears.
     fn findings(&mut self, state: &State) -> BTreeMap<Standing, u64> {
         let before = std::mem::take(&mut self.standing);
         let mut told: BTreeMap<_, _> = before.into_iter().map(|which| (which, 0)).collect();
@@ -210,7 +216,7 @@ mod tests {
     use super::*;
     use crate::authority::tests::run_at;
 
-    /// A fleet with the cluster `c1`, which has points, and none that is proved and whole.
+    /// Returns a fleet whose cluster `c1` has backups, none of which is both complete and intact.
     fn fleet() -> State {
         let fixture: &[u8] = include_bytes!("../tests/fixtures/v4.snapshot");
         crate::snapshot_file::inspect(fixture).unwrap().state

@@ -1,5 +1,7 @@
-//! Channels to the other coordinators. Every call carries the fleet and both node ids, and both
-//! ends check them: a node that answers at another's address must not be taken for it.
+//! gRPC channels to the other coordinators.
+//!
+//! Every call carries the fleet ID and both node IDs, which are checked so that a node at another
+//! node's address is not mistaken for it.
 
 use std::collections::BTreeMap;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -25,16 +27,17 @@ use crate::roll_call::levels::Levels;
 const FLEET: &str = "strongroom-fleet";
 const FROM: &str = "strongroom-from-node";
 const TO: &str = "strongroom-to-node";
-/// `min-max`; the first released program says nothing where it is held back to the first level.
+/// Metadata key for the supported feature levels, as `min-max`. The first release omits it when
+/// limited to level 1.
 const LEVELS: &str = "strongroom-levels";
 
-/// Largest Raft message: a full batch of 4 KiB entries stays far below.
+/// Maximum size of a Raft message. A full batch of 4 KiB entries is far smaller.
 const MESSAGE_BYTES_MAX: usize = 64 << 20;
 
-/// A client of one other coordinator.
+/// A client for one other coordinator.
 pub(crate) type Peer = PeerClient<InterceptedService<Channel, Stamp>>;
 
-/// Puts the identities into every call.
+/// Interceptor that adds the fleet and node IDs to every call.
 #[derive(Debug, Clone)]
 pub(crate) struct Stamp {
     fleet: MetadataValue<Ascii>,
@@ -56,7 +59,7 @@ impl Interceptor for Stamp {
     }
 }
 
-/// Checks the identities of an incoming call against ours and the caller's certificate.
+/// Checks the IDs in an incoming call against this node's and against the caller's certificate.
 pub(crate) fn check_stamp(
     metadata: &MetadataMap,
     fleet: FleetId,
@@ -92,7 +95,7 @@ pub(crate) fn check_stamp(
     Ok(())
 }
 
-/// The levels that the caller says its program works with.
+/// Returns the feature levels that the caller supports.
 pub(crate) fn levels_of(metadata: &MetadataMap) -> Levels {
     let said = metadata.get(LEVELS).and_then(|value| value.to_str().ok()).unwrap_or("");
     let numbers = said
@@ -102,7 +105,8 @@ pub(crate) fn levels_of(metadata: &MetadataMap) -> Levels {
     Levels::told(min, max)
 }
 
-/// All other coordinators: at first those of the config, then those of Raft's membership.
+/// Clients for all other coordinators, taken first from the config and later from Raft's
+/// membership.
 #[derive(Clone)]
 pub(crate) struct Peers {
     inner: Arc<Inner>,
@@ -116,24 +120,25 @@ struct Inner {
     tls: ClientTls,
     deadlines: Deadlines,
     known: RwLock<BTreeMap<NodeId, Known>>,
-    /// Those of the config.
+    /// The members listed in the config.
     seeds: Vec<(NodeId, Member)>,
-    /// Number of the authority whose certificate the channels show.
+    /// Number of the CA that issued the certificate that the channels present.
     shown: AtomicU32,
-    /// Somebody refused a message of ours as one who does not belong to the fleet.
+    /// Notified when a peer rejects this node as not being a member of the fleet.
     refused: Notify,
 }
 
 struct Known {
     member: Member,
-    /// For what is short and must not wait: Raft, claims, status.
+    /// Client for short, latency-sensitive calls: Raft, claims and status.
     control: Peer,
-    /// For bundles: a connection of its own, whose full windows hold up no heartbeat.
+    /// Client for bundles. It has its own connection, so that full flow control windows cannot
+    /// delay heartbeats.
     bulk: Peer,
 }
 
 impl Peers {
-    /// Channels to all members but this one; they connect when first used.
+    /// Creates channels to all other members. They connect on first use.
     pub(crate) fn new(
         env: &Env,
         fleet: FleetId,
@@ -161,16 +166,16 @@ impl Peers {
         Ok(peers)
     }
 
-    /// Has every call say the levels that this program works with.
+    /// Sets the supported feature levels that every call advertises.
     pub(crate) fn say(&self, levels: Levels) {
         if let Ok(said) = MetadataValue::try_from(format!("{}-{}", levels.min, levels.max)) {
-            // Said once, when the node starts.
+            // This is set only once, at startup.
             let _ = self.inner.levels.set(said);
         }
     }
 
-    /// Connects anew where this node's certificate is of another authority than the one that the
-    /// connections were made with: those count only as long as that one does.
+    /// Reconnects if this node's certificate now comes from a different CA. Existing connections
+    /// are valid only while the old CA is trusted.
     pub(crate) fn show(&self, authority: u32) {
         if self.inner.shown.swap(authority, Ordering::Relaxed) == authority {
             return;
@@ -181,7 +186,7 @@ impl Peers {
         }
     }
 
-    /// Takes over who belongs to the fleet. A channel to an address that stayed the same stays.
+    /// Updates the set of members, keeping the channels whose address is unchanged.
     pub(crate) fn learn(&self, members: &BTreeMap<NodeId, Member>) {
         let mut known = self.inner.known.write().unwrap_or_else(PoisonError::into_inner);
         known.retain(|node, known| members.get(node) == Some(&known.member));
@@ -190,7 +195,8 @@ impl Peers {
         }
     }
 
-    /// A client of this node at this address, which Raft's membership names.
+    /// Returns a client for a node at the address from Raft's membership, replacing an outdated
+    /// one.
     pub(crate) fn meet(&self, node: NodeId, member: Member) -> Peer {
         let mut known = self.inner.known.write().unwrap_or_else(PoisonError::into_inner);
         match known.get(&node) {
@@ -204,26 +210,27 @@ impl Peers {
         }
     }
 
-    /// A client of this node.
+    /// Returns the control client for a node.
     pub(crate) fn get(&self, node: NodeId) -> Option<Peer> {
         let known = self.inner.known.read().unwrap_or_else(PoisonError::into_inner);
         known.get(&node).map(|known| known.control.clone())
     }
 
-    /// A client of this node for bundles, and for whatever else is long.
+    /// Returns the client for bundles and other long transfers to a node.
     pub(crate) fn for_bundles(&self, node: NodeId) -> Option<Peer> {
         let known = self.inner.known.read().unwrap_or_else(PoisonError::into_inner);
         known.get(&node).map(|known| known.bulk.clone())
     }
 
-    /// All of them.
+    /// Returns the control clients of all peers.
     pub(crate) fn all(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
         let known = self.inner.known.read().unwrap_or_else(PoisonError::into_inner);
         let all: Vec<_> = known.iter().map(|(id, known)| (*id, known.control.clone())).collect();
         all.into_iter()
     }
 
-    /// All of them, and those of the config: who was away for long may know nobody who is left.
+    /// Returns clients for all peers and for the members in the config. After a long downtime, none
+    /// of the known peers may be left.
     pub(crate) fn all_ever(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
         let known: BTreeMap<NodeId, Peer> = self.all().collect();
         let seeds = self.inner.seeds.iter();
@@ -234,24 +241,24 @@ impl Peers {
         known.into_iter().chain(others)
     }
 
-    /// All of them, for bundles.
+    /// Returns the bulk clients of all peers.
     pub(crate) fn all_for_bundles(&self) -> impl Iterator<Item = (NodeId, Peer)> + use<> {
         let known = self.inner.known.read().unwrap_or_else(PoisonError::into_inner);
         let all: Vec<_> = known.iter().map(|(id, known)| (*id, known.bulk.clone())).collect();
         all.into_iter()
     }
 
-    /// Notes that another coordinator refused this one.
+    /// Signals that another coordinator rejected this node.
     pub(crate) fn note_refused(&self) {
         self.inner.refused.notify_one();
     }
 
-    /// Waits until one does.
+    /// Waits until another coordinator rejects this node.
     pub(crate) async fn refused(&self) {
         self.inner.refused.notified().await;
     }
 
-    /// Largest message the peer service takes.
+    /// Maximum message size of the peer service.
     pub(crate) const MESSAGE_BYTES_MAX: usize = MESSAGE_BYTES_MAX;
 }
 
@@ -262,8 +269,8 @@ impl Inner {
     }
 
     fn client(&self, node: NodeId, member: &Member) -> Peer {
-        // Where the membership has it and, if nobody is there, where the config has it: a fleet that
-        // moved as a whole finds itself again by its configs. Whoever answers proves who it is.
+        // Try the address from the membership, then the one from the config, so that a fleet that
+        // moved as a whole can reconnect. The node that answers must prove its identity.
         let mut addresses = vec![member.address.clone()];
         let seed = self.seeds.iter().find(|(id, _)| *id == node);
         addresses.extend(seed.map(|(_, m)| m.address.clone()).filter(|a| *a != member.address));

@@ -1,4 +1,5 @@
-//! The policy file: read whole, or refused with every line that is wrong. Pure.
+//! Parser for the retention policy file. A file is either accepted as a whole or rejected with a
+//! list of its invalid lines. Does no I/O.
 
 mod expectations;
 mod node;
@@ -12,26 +13,26 @@ use proto_types::Code;
 pub use coordinator_core::{Keep, Rule};
 use expectations::Expectation;
 
-/// What `default` stands for where a policy file is asked for.
+/// The policy file that the name `default` selects.
 pub const DEFAULT: &str = include_str!("policy_file/default.yaml");
-/// The JSON schema by which editors complete a policy file.
+/// JSON schema for completion of policy files in editors.
 pub const SCHEMA: &str = include_str!("../../deploy/policy.schema.json");
-/// Longest policy file.
+/// Maximum size of a policy file.
 pub const BYTES_MAX: usize = 256 << 10;
-/// The same limit for reading one from disk.
+/// The size limit for reading a policy file from disk.
 pub const LIMIT: InputLimit = InputLimit::new(BYTES_MAX, "a policy file");
-/// Problems that are told at once.
+/// Maximum number of problems listed in one error.
 const PROBLEMS_MAX: usize = 12;
 
-/// What a file says.
+/// A parsed policy file.
 #[derive(Debug, Clone)]
 pub struct PolicyFile {
-    /// Its policies.
+    /// The retention policies.
     pub policies: Policies,
     tests: Vec<Expectation>,
 }
 
-/// What is wrong, in which line.
+/// A problem at one line of the file.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Problem {
     line: u32,
@@ -39,10 +40,7 @@ struct Problem {
 }
 
 impl PolicyFile {
-    /// Reads the text of a file with this name.
-    ///
-    /// # Errors
-    /// `INVALID_CONFIG`, with each line that is wrong.
+    /// Parses the text of the file `name`. Fails with `INVALID_CONFIG` and lists the invalid lines.
     pub fn parse(name: &str, text: &str) -> Result<Self, ApiError> {
         let mut name: String = name.chars().filter(|c| !c.is_control()).collect();
         name.truncate(name.floor_char_boundary(limits::POLICY_TEXT_BYTES_MAX));
@@ -55,13 +53,13 @@ impl PolicyFile {
         reader::read(&name, &root).map_err(|problems| refusal(&name, problems))
     }
 
-    /// How many tests it has.
+    /// Returns the number of tests in the file.
     #[must_use]
     pub const fn tests(&self) -> usize {
         self.tests.len()
     }
 
-    /// Runs them on a fleet's clusters.
+    /// Runs the file's tests against the fleet's clusters.
     pub(crate) fn test(&self, state: &coordinator_core::State) -> Result<(), ApiError> {
         let failed = self.tests.iter().filter_map(|test| test.failure(&self.policies, state));
         let failed: Vec<Problem> = failed.collect();
@@ -71,7 +69,7 @@ impl PolicyFile {
 
 fn refusal(file: &str, mut problems: Vec<Problem>) -> ApiError {
     problems.sort();
-    // An anchor brings what is wrong with it to every place where it is used.
+    // A problem in a YAML anchor is reported once for every use.
     problems.dedup();
     let told = problems.iter().take(PROBLEMS_MAX);
     let mut told: Vec<_> = told.map(|p| format!("{file} line {}: {}", p.line, p.what)).collect();

@@ -1,5 +1,5 @@
-//! The only room of the coordinator that knows openraft. The rest sees [`RaftNode`]: propose,
-//! read, watch.
+//! The Raft layer, and the coordinator's only module that uses openraft. Other modules use
+//! [`RaftNode`] to propose, read and watch.
 
 mod figures;
 mod force;

@@ -1,6 +1,8 @@
-//! Making the coordinator that is left the only voter, after a majority was lost for good. Looks
-//! first, without changing a byte, so that a person can decide; then writes everything in one batch
-//! to the log of the stopped node. Killed in between it is recovered or it is not.
+//! Forced recovery: makes a surviving coordinator the only voter after quorum is permanently lost.
+//!
+//! The data directory is first examined read-only, so that an admin can decide. All changes are
+//! then written to the stopped node's log in one atomic batch, so a crash leaves the node either
+//! recovered or unchanged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -27,57 +29,57 @@ use crate::raft::{Replayed, entries_of_one, replay};
 use crate::server::load_tls;
 use crate::wiped;
 
-/// Most of what a disk turned out to hold, or not, that is recorded with the recovery. Whatever is
-/// more is recorded once the node runs.
+/// Maximum number of holder update commands written with the recovery. Further updates are recorded
+/// once the node runs.
 const HOLDERS_RECORDED_MAX: usize = 64;
 
-/// What a forced recovery would do, and what it would cost.
+/// The effects of a forced recovery, including the data that it would lose.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The node that would be the only voter.
+    /// The node that would become the only voter.
     pub node: NodeId,
-    /// Itself, as the others know it.
+    /// This node's name and address in the membership.
     pub member: Member,
-    /// All others that belong to the fleet; they would be removed.
+    /// The other members, which would be removed.
     pub others: BTreeMap<NodeId, Member>,
-    /// Those that vote now.
+    /// The current voters.
     pub voters: Voters,
-    /// The last log entry here.
+    /// Index of this node's last log entry.
     pub last_index: LogIndex,
     /// Term of that entry.
     pub last_term: u64,
-    /// Up to here the log is known to be committed; what follows would become so.
+    /// Highest index known to be committed. The recovery would commit all later entries.
     pub committed_index: LogIndex,
     /// Log time of the last entry.
     pub log_time: LogTime,
-    /// Recovery points in the state.
+    /// Number of backups in the state.
     pub points: u64,
-    /// Needed bundles that this node does not hold.
+    /// Number of required bundles that are neither on this node nor in the bucket.
     pub lost_bundles: u64,
-    /// Recovery points that need one of them.
+    /// Number of backups that need a lost bundle.
     pub lost_points: u64,
-    /// Forced recoveries that the fleet went through already.
+    /// Number of earlier forced recoveries of this fleet.
     pub recoveries: u64,
     /// Whether the node stopped because its history diverged from the leader's.
     pub has_diverged: bool,
 }
 
 impl Plan {
-    /// Whether there is nothing to do: this node is the only voter already.
+    /// Returns whether this node is already the only voter, so that there is nothing to do.
     #[must_use]
     pub fn is_alone(&self) -> bool {
         self.voters.settled() == Some(&BTreeSet::from([self.node])) && self.others.is_empty()
     }
 }
 
-/// Another coordinator that answers although it should be lost.
+/// A coordinator that responds although it was presumed lost.
 #[derive(Debug, Clone)]
 pub struct Answering {
-    /// Which.
+    /// Its node ID.
     pub node: NodeId,
-    /// The last entry of its log.
+    /// Index of its last log entry.
     pub last_index: u64,
-    /// Its term.
+    /// Its current term.
     pub term: u64,
 }
 
@@ -92,7 +94,7 @@ fn refusal(code: Code, error: &dyn std::error::Error) -> ApiError {
     )
 }
 
-/// The parts of a directory that is whole, and what they amount to.
+/// The contents of an intact data directory and the plan derived from them.
 struct Looked {
     log: LogContents,
     last: LogId,
@@ -133,7 +135,7 @@ fn look(config: &Config, home: &DataDir, held: BTreeSet<BundleId>) -> Result<Loo
              coordinators again",
         ));
     }
-    // What is in the bucket is not on this disk and not lost either.
+    // A bundle in the bucket is not lost, even though it is not on this disk.
     let in_bucket = |id: &BundleId| state.bundle(id).is_some_and(|row| row.object.is_some());
     let is_lost = |id: &BundleId| !held.contains(id) && !in_bucket(id);
     let points: Vec<_> = state.clusters().flat_map(|cluster| state.points(&cluster.id)).collect();
@@ -176,11 +178,10 @@ async fn blocking<T: Send + 'static>(
     done.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?
 }
 
-/// Reads the node's directory, which must be whole, without changing a byte of it.
+/// Examines the node's data directory without modifying it, and returns the recovery plan.
 ///
-/// # Errors
-/// `BUSY` while the coordinator runs; when the directory is damaged, of another node, or never
-/// took part.
+/// Fails with `BUSY` while the coordinator runs. It also fails if the directory is damaged, belongs
+/// to another node, or never joined the fleet.
 pub async fn examine(config: &Config, env: &Env) -> Result<Plan, ApiError> {
     let config = config.clone();
     blocking(env, move || {
@@ -191,7 +192,7 @@ pub async fn examine(config: &Config, env: &Env) -> Result<Plan, ApiError> {
     .await
 }
 
-/// Those whom the config names.
+/// Returns clients for the other coordinators in the config.
 fn others(config: &Config, env: &Env) -> Result<Peers, ApiError> {
     let tls = load_tls(config)?;
     let connect = Duration::from_millis(config.raft.election_timeout_min_ms);
@@ -200,10 +201,8 @@ fn others(config: &Config, env: &Env) -> Result<Peers, ApiError> {
     Ok(peers)
 }
 
-/// Refuses a coordinator of which another one that answers says that it was removed from the fleet.
-///
-/// # Errors
-/// `PERMISSION_DENIED` with the way back; when the node's certificate cannot be used.
+/// Fails with `PERMISSION_DENIED` and instructions for rejoining if a peer reports that this
+/// coordinator was removed from the fleet.
 pub async fn require_member(config: &Config, env: &Env) -> Result<(), ApiError> {
     let answers = wiped::ask(&others(config, env)?).await;
     match answers.iter().any(|(_, answer)| answer.removed_caller) {
@@ -212,10 +211,7 @@ pub async fn require_member(config: &Config, env: &Env) -> Result<(), ApiError> 
     }
 }
 
-/// Asks the others, as the config and the plan know them, whether they are truly gone.
-///
-/// # Errors
-/// When the node's certificate cannot be used.
+/// Contacts the coordinators from the config and the plan, and returns those that still respond.
 pub async fn answering(
     config: &Config,
     env: &Env,
@@ -233,7 +229,8 @@ pub async fn answering(
         .collect())
 }
 
-/// Whether those that answer could go on without any force.
+/// Returns whether this node and the responding ones form a quorum, which makes a forced recovery
+/// unnecessary.
 #[must_use]
 pub fn is_unneeded(plan: &Plan, answering: &[Answering]) -> bool {
     let mut there: BTreeSet<NodeId> = answering.iter().map(|other| other.node).collect();
@@ -241,17 +238,17 @@ pub fn is_unneeded(plan: &Plan, answering: &[Answering]) -> bool {
     plan.voters.have_majority(&there)
 }
 
-/// Writes it: after this, the node starts as the only voter of the fleet. Gives the index of the
-/// entry that says so.
+/// Writes the recovery, after which the node starts as the fleet's only voter. Returns the index of
+/// the recovery entry.
 ///
-/// # Errors
-/// When the directory is not what was examined any more, is damaged, or the disk says no.
+/// Fails if the directory is damaged or has changed since it was examined.
 pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogIndex, ApiError> {
     let (config, expected) = (config.clone(), expected.clone());
     let now = env.clock.now();
     let opening = move || {
         let home = open_home(&config, Arc::new(RealDisk))?;
-        // Opened as the coordinator itself does, so that what it would refuse is refused here.
+        // Open the storage as the coordinator does, so that anything it would reject is rejected
+        // now.
         let store = RaftLogStore::open(&home, LogOptions::default(), Driver::threads())
             .map_err(|error| refusal(error.code(), &error))?;
         SnapshotStore::open(&home, store.bounds()).map_err(|e| refusal(e.code(), &e))?;
@@ -274,7 +271,8 @@ pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogInd
         })));
         let (node, last) = (plan.node, looked.last);
         let made = entries_of_one(node, &plan.member, last, &looked.log, now, commands)?;
-        // Before the log is written: after a crash in between, the node repeats its history check.
+        // Clear the marker before writing the log. After a crash in between, the node repeats its
+        // history check.
         storage::history::clear_divergence(&home).map_err(|error| {
             ApiError::new(Code::LocalIo, format!("cannot remove the DIVERGED marker: {error}"))
         })?;
@@ -296,7 +294,7 @@ pub async fn force(config: &Config, env: &Env, expected: &Plan) -> Result<LogInd
     Ok(LogIndex::new(index))
 }
 
-/// What the disk holds that the state does not know, and the other way round.
+/// Returns the commands that align the state's holder records with the bundles on this disk.
 fn holders(looked: &Looked) -> Vec<Command> {
     let this = looked.plan.node;
     let (mut present, mut absent) = (Vec::new(), Vec::new());

@@ -1,5 +1,8 @@
-//! Tells people of a fleet that the loss of one machine would end: one with fewer than three voters. Who joined and
-//! was never promoted holds copies, and cannot decide without the others.
+//! Raises a finding if the fleet has fewer than three voters and so cannot survive the loss of one
+//! machine.
+//!
+//! A node that joined but was never promoted holds copies of the data, but does not count toward a
+//! quorum.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,21 +13,21 @@ use proto_types::{LogTime, NodeId};
 use crate::config::{FindingsConfig, Member};
 use crate::raft::Membership;
 
-/// The fewest of whom one may be lost.
+/// Minimum number of voters that tolerates one failure.
 const VOTERS_MIN: usize = 3;
 
-/// What the leader owes people, if anything: the finding raised, in other words, or cleared.
+/// Returns the command that raises, updates or clears the finding, if one is needed.
 pub(crate) fn owed(
     config: FindingsConfig,
     state: &State,
     membership: &Membership,
     now: LogTime,
 ) -> Option<Command> {
-    // While a change is under way, what was said of it stays.
+    // Leave the finding unchanged during a membership change.
     let voters = membership.voters.settled().filter(|_| state.change().is_none())?;
     let created = state.fleet()?.created;
     let after_ms = config.few_voters_after_seconds.saturating_mul(1000);
-    // Whoever founds a fleet lets the others join one after the other.
+    // The coordinators of a new fleet join one at a time.
     let is_new = now.millis_since(created) < after_ms;
     let is_told = voters.len() < VOTERS_MIN && after_ms > 0 && !is_new;
     let finding = Topic::of_fleet(&FEW_VOTERS);

@@ -1,5 +1,5 @@
-//! Telling the fleet a coordinator's new address, with that coordinator's own certificate: before it
-//! is started there.
+//! Announces a coordinator's new address to the fleet, using its own certificate, before it starts
+//! at that address.
 
 use std::time::Duration;
 
@@ -14,16 +14,14 @@ use crate::peers::Peers;
 use crate::server::load_tls;
 use crate::service::core_request;
 
-/// Who does not answer in this time is passed over.
+/// Timeout for a call to one coordinator.
 const CALL: Duration = Duration::from_secs(5);
-/// An election may be under way.
+/// Total time to keep retrying, since an election may be in progress.
 const PATIENCE_MS: u64 = 30_000;
 const PAUSE: Duration = Duration::from_millis(250);
 
-/// Has the leader record the address at which this coordinator will be reached.
-///
-/// # Errors
-/// When the fleet refuses, or no leader among the others was found in half a minute.
+/// Asks the leader to record this coordinator's new address. Fails if the fleet refuses or no
+/// leader is found within 30 seconds.
 pub async fn announce(config: &Config, env: &Env, address: &str) -> Result<(), ApiError> {
     let tls = load_tls(config)?;
     let connect = Duration::from_millis(config.raft.election_timeout_min_ms);

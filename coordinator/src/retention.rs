@@ -27,21 +27,21 @@ use read_budget::ReadBudget;
 const ROUND: Duration = Duration::from_secs(2);
 /// Scans take at most a twentieth of the time.
 const REST_PER_SCAN: u32 = 19;
-/// Clusters that are worked on at once: commits queue behind their removals.
+/// Number of clusters processed concurrently. Commits queue behind their removals.
 const AT_ONCE: usize = 4;
 /// The time that an older agent gets to report a loss itself, before the leader does.
 const AGENT_REPORTS_WITHIN_MS: u64 = 5_000;
-/// The delay after failed read-backs doubles this often, up to about a minute.
+/// Number of times that the delay after failed read-backs doubles, up to about a minute.
 const BACKOFF_STEPS_MAX: u32 = 7;
 /// How often the newest backup is read back while it stays the newest.
 const RECHECK_MS: u64 = 3_600_000;
 
-/// Whether the fleet has yet to be told of the policies that this coordinator's config names.
+/// Returns whether the initial policies from this coordinator's config still have to be installed.
 pub(crate) fn is_first_owed(config: &Config, state: &State) -> bool {
     config.fleet.policy.is_some() && state.takes_first_policies()
 }
 
-/// Tells it, once it can hear of them.
+/// Installs the initial policies once the feature level supports them.
 pub(crate) async fn bring_first(config: &Config, raft: &RaftNode) -> Result<(), ApiError> {
     let state = raft.local().state;
     let is_due = is_first_owed(config, &state) && state.level() >= RETENTION_LEVEL;
@@ -63,11 +63,11 @@ struct Progress {
     checked: Option<Sequence>,
     /// The monotonic time of the last read-back, or of the first scan.
     checked_ms: u64,
-    /// How many read-backs in a row have not succeeded.
+    /// Number of consecutive failed read-backs.
     failures: u32,
 }
 
-/// The next thing to do for one cluster.
+/// The next task for one cluster.
 enum Task {
     Report(RaiseFinding),
     Prune,
@@ -103,8 +103,8 @@ fn next_task(state: &State, cluster: &Cluster, progress: Progress, now: Times) -
     (is_due && progress.budget.allows_checking(now.monotonic_ms)).then_some(Task::CheckNewest)
 }
 
-/// Runs the due tasks of all clusters whenever this coordinator leads, until it is dropped. A cluster
-/// that takes long to read back does not hold up the others.
+/// Runs the due tasks of all clusters whenever this coordinator is the leader, until the future is
+/// dropped. A cluster with a slow read-back does not delay the others.
 pub(crate) async fn enforce(shared: &Shared) {
     let mut progress: BTreeMap<ClusterId, Progress> = BTreeMap::new();
     let mut queue: Vec<(ClusterId, Task)> = Vec::new();
@@ -231,7 +231,8 @@ impl ClusterWork<'_> {
         Ok(())
     }
 
-    /// Whether every bundle of these backups has an intact copy. Skips and extends `intact`.
+    /// Returns whether every bundle of these backups has an intact copy. Skips the bundles in
+    /// `intact`, and adds those that it verifies.
     async fn read_back(
         &mut self,
         state: &State,

@@ -1,6 +1,8 @@
-//! A revocation takes effect on what is open: a call or stream of a party whose certificate becomes
-//! void while it lasts ends then, whatever its handler does. New calls are refused where callers are
-//! authenticated (`Shared::caller`), so that they are recorded.
+//! Aborts a principal's open calls and streams when its certificate is revoked, regardless of the
+//! handler.
+//!
+//! New calls are rejected during authentication instead, so that the refusal is recorded in the
+//! audit log.
 
 use std::convert::Infallible;
 use std::pin::Pin;
@@ -23,13 +25,13 @@ use tonic::{Code, Status};
 use crate::auth::{Certificates, Certified};
 use crate::raft::RaftNode;
 
-/// What such a call is told.
+/// Returns the error for a revoked certificate.
 pub(crate) fn void() -> ApiError {
     let refusal = Refusal::CertificateVoid;
     ApiError::new(refusal.code(), refusal.to_string())
 }
 
-/// A service whose calls end when their caller is revoked.
+/// A service that aborts calls when their caller is revoked.
 #[derive(Clone)]
 pub(crate) struct Revocable<S> {
     inner: S,
@@ -47,23 +49,23 @@ impl<S: NamedService> NamedService for Revocable<S> {
     const NAME: &'static str = S::NAME;
 }
 
-/// What the certificate of the connection says.
+/// Returns the parsed client certificate of the connection.
 fn shown(request: &http::Request<Body>, certificates: &Certificates) -> Option<Certified> {
     let connection = request.extensions().get::<TlsConnectInfo<TcpConnectInfo>>()?;
     certificates.read(connection.peer_certs()?.first()?).ok()
 }
 
-/// Resolves when the caller's certificate is void.
+/// Resolves when the caller's certificate is revoked.
 type Gone = Shared<BoxFuture<'static, ()>>;
 
 fn gone(shown: &Certified, raft: &RaftNode) -> Option<Gone> {
     let (party, Facts { generation, authority, .. }) = shown.party();
-    // A coordinator that is removed hears so from its peers, and goes by itself.
+    // A removed coordinator learns of its removal from its peers and shuts down.
     if matches!(party, PartyId::Coordinator(_)) {
         return None;
     }
     let mut revocations = raft.revocations();
-    // Who comes too late is refused where it is recorded.
+    // An already revoked caller is rejected during authentication, which records the refusal.
     if revocations.borrow().is_void(&party, generation, authority) {
         return None;
     }
@@ -73,7 +75,7 @@ fn gone(shown: &Certified, raft: &RaftNode) -> Option<Gone> {
             .await
             .is_ok();
         if !void {
-            // The coordinator ends, and cuts its calls itself.
+            // The coordinator is shutting down and aborts its calls itself.
             std::future::pending::<()>().await;
         }
         tracing::info!(event = "revoked_cut", party = ?party, "aborted a request from a revoked client");
@@ -154,7 +156,7 @@ impl http_body::Body for Until {
         if !self.is_outgoing {
             return Poll::Ready(Some(Err(status)));
         }
-        // A stream's status stands behind its messages.
+        // A response stream carries its status in the trailers.
         let mut trailers = http::HeaderMap::new();
         let written = status.add_header(&mut trailers);
         Poll::Ready(Some(match written {

@@ -1,7 +1,8 @@
-//! What the leader hears from every coordinator once a second, and what follows from it: the level
-//! the fleet may have, log time, whose clock is off, whose disk is slow. This file holds what was
-//! heard, for the rest of the coordinator to ask; `rounds` asks and acts; the others decide, over
-//! plain numbers.
+//! Peer heartbeats: the leader polls every coordinator once per second to determine the supported
+//! feature level, log time, clock skew and slow disks.
+//!
+//! This module stores the responses for the rest of the coordinator. `rounds` polls and acts on the
+//! results, and the other submodules contain the decision logic.
 
 mod away;
 mod findings;
@@ -31,32 +32,32 @@ use marks::{Marks, Start};
 
 pub(crate) use rounds::hold;
 
-/// An answer older than this is not heard any more: a few rounds.
+/// Age after which a response is stale. It spans a few rounds.
 pub(crate) const HEARD_MS: u64 = 5000;
-/// A new leader that knows nothing of log time waits this long for its first round.
+/// How long a new leader that does not know the log time waits for its first round.
 const FIRST_ROUND: Duration = Duration::from_secs(1);
 
-/// What a coordinator said of itself.
+/// A coordinator's heartbeat response.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Answer {
-    /// When, in this node's elapsed time.
+    /// Time of the response, in this node's elapsed time.
     pub(crate) at_ms: u64,
     pub(crate) levels: Levels,
-    /// Of its program.
+    /// Its software version.
     pub(crate) version: String,
     /// Its wall clock.
     pub(crate) clock: Option<LogTime>,
-    /// What it knows log time to be, by elapsed time.
+    /// Its estimate of log time, based on elapsed time.
     log_time: Option<Known>,
-    /// The syncs of its log.
+    /// Sync latency statistics of its log.
     pub(crate) syncs: SyncFigure,
-    /// Whether its disk is at its reserve.
+    /// Whether its free disk space is down to the reserve.
     lacks_room: bool,
     start: Start,
 }
 
 impl Answer {
-    /// One that says nothing.
+    /// Returns an empty response.
     #[cfg(test)]
     pub(crate) fn at(at_ms: u64) -> Self {
         Self {
@@ -90,18 +91,18 @@ impl Answer {
     }
 }
 
-/// What was heard. One per coordinator.
+/// The heartbeat responses and the log clock. Each coordinator has one instance.
 pub(crate) struct RollCall {
     clock: Arc<dyn Clock>,
     this: NodeId,
     levels: Levels,
     sync_times: SyncTimes,
     heard: Mutex<BTreeMap<NodeId, Answer>>,
-    /// Whether this node's disk is at its reserve.
+    /// Whether this node's free disk space is down to the reserve.
     lacks_room: AtomicBool,
     log_clock: Mutex<LogClock>,
     published: watch::Receiver<Published>,
-    /// How many rounds this node has made as the leader.
+    /// Number of rounds that this node has completed as the leader.
     rounds: watch::Sender<u64>,
     marks: Marks,
 }
@@ -129,12 +130,12 @@ impl RollCall {
         }
     }
 
-    /// The levels this node works with.
+    /// Returns the feature levels that this node supports.
     pub(crate) fn levels(&self) -> Levels {
         self.levels
     }
 
-    /// How far each coordinator's log is known to have reached.
+    /// Returns the highest log index that each coordinator is known to have reached.
     pub(crate) const fn marks(&self) -> &Marks {
         &self.marks
     }
@@ -147,7 +148,7 @@ impl RollCall {
         self.heard.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Without what a newer log entry has ended.
+    /// Locks the log clock, discarding an estimate that a newer log entry has invalidated.
     fn log_clock(&self) -> MutexGuard<'_, LogClock> {
         let time_set_at = self.published.borrow().time_set_at;
         let mut clock = self.log_clock.lock().unwrap_or_else(PoisonError::into_inner);
@@ -155,12 +156,12 @@ impl RollCall {
         clock
     }
 
-    /// What this node knows log time to be now.
+    /// Returns this node's current estimate of log time.
     fn known(&self) -> Option<Known> {
         self.log_clock().now(self.elapsed_ms())
     }
 
-    /// Fills in what this node says of itself.
+    /// Fills in this node's status for a heartbeat response.
     pub(crate) fn tell(&self, active: Level, status: &mut v1::GetNodeStatusResponse) {
         status.level_active = u32::from(active.get());
         let syncs = self.sync_times.figure();
@@ -180,16 +181,15 @@ impl RollCall {
         status.clock_ms = self.clock.now().as_millis();
     }
 
-    /// This node's disk is at its reserve, or is not any more.
+    /// Records whether this node's free disk space is down to the reserve.
     pub(crate) fn note_room(&self, lacks_room: bool) {
         self.lacks_room.store(lacks_room, Ordering::Relaxed);
     }
 
-    /// Refuses bundles that come by the log while a coordinator takes no others: it could not refuse these, and
-    /// would end when its disk is full.
+    /// Rejects inline bundles while any coordinator is low on disk space. That coordinator could
+    /// not refuse a log entry, and would exit when its disk fills up.
     ///
-    /// # Errors
-    /// `UPLOAD_FIRST`, so that they come where each node can say no.
+    /// The error is `UPLOAD_FIRST`, so that the client uses an upload, which each node can refuse.
     pub(crate) fn require_room_everywhere(&self) -> Result<(), ApiError> {
         let now_ms = self.elapsed_ms();
         let heard = self.heard();
@@ -201,7 +201,7 @@ impl RollCall {
         ))
     }
 
-    /// The leader says what log time is, and who has acknowledged what.
+    /// Records the log time and the acknowledged indexes from the leader's heartbeat.
     pub(crate) fn told(&self, request: &v1::GetNodeStatusRequest) {
         self.marks.told(&request.acknowledged);
         if let Some(known) = Known::told(request.log_time_ms, request.log_time_as_of_index) {
@@ -209,14 +209,14 @@ impl RollCall {
         }
     }
 
-    /// Waits a little until this node has made a round as the leader.
+    /// Waits briefly until this node has completed a round as the leader.
     pub(crate) async fn first_round(&self) {
         let mut rounds = self.rounds.subscribe();
-        // Whether it came or not, what is known after it counts.
+        // Continue with the available data, even after a timeout.
         let _ = tokio::time::timeout(FIRST_ROUND, rounds.wait_for(|made| *made > 0)).await;
     }
 
-    /// The time that this node, as the leader, gives a log entry.
+    /// Returns the timestamp that this node, as the leader, assigns to a log entry.
     pub(crate) async fn stamp(&self, active: Level, last: LogTime) -> LogTime {
         if let Some(known) = self.known() {
             return known.time;
@@ -224,13 +224,13 @@ impl RollCall {
         self.first_round().await;
         match self.known() {
             Some(known) => known.time,
-            // The first released program tells no clock where it is held back to the first level.
+            // The first release reports no clock when limited to level 1.
             None if active == Level::OLDEST => self.clock.now(),
             None => last,
         }
     }
 
-    /// The median of the voters' clocks, which an admin confirms.
+    /// Returns the median of the voters' clocks, which is the time that an admin confirms.
     pub(crate) fn median(&self, voters: &Voters, last: LogTime) -> Result<LogTime, ApiError> {
         let now_ms = self.elapsed_ms();
         log_clock::median(voters, &self.clocks(), now_ms, last).ok_or_else(|| {
@@ -241,12 +241,12 @@ impl RollCall {
         })
     }
 
-    /// Time goes on from here: an admin said so, in this entry.
+    /// Resumes log time from the value that an admin confirmed in entry `as_of`.
     pub(crate) fn confirmed(&self, time: LogTime, as_of: LogIndex) {
         self.log_clock().set(Known { time, as_of }, self.elapsed_ms());
     }
 
-    /// The highest level that all of them support, or who holds `wanted` back.
+    /// Returns the highest level that all members support, or the node that blocks `wanted`.
     pub(crate) fn supported(
         &self,
         members: &BTreeSet<NodeId>,
@@ -263,7 +263,7 @@ impl RollCall {
         clocks.collect()
     }
 
-    /// Judges the clocks of a round, as of this view.
+    /// Evaluates the clock readings of a round against this view.
     fn judge(&self, voters: &Voters, view: &Published) -> Verdict {
         let now_ms = self.elapsed_ms();
         let clocks = self.clocks();

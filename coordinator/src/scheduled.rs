@@ -1,6 +1,8 @@
-//! Snapshots by schedule: whoever leads saves one when it is due, by the very way of `snapshot
-//! save` (invariant S1), reads it back from where it was put, and records in the replicated state
-//! how it ended, so that the next leader goes on from there.
+//! Scheduled coordinator snapshots.
+//!
+//! The leader saves a due snapshot through the same code as `snapshot save` (invariant S1) and
+//! reads it back from the target. It records the result in the replicated state, so that the next
+//! leader continues the schedule.
 
 mod plan;
 mod shelf;
@@ -26,18 +28,18 @@ use crate::telemetry;
 use target::{Saved, Target};
 use watch::Watch;
 
-/// Between two looks at the clock.
+/// Interval between schedule checks.
 const ROUND: Duration = Duration::from_secs(1);
-/// Parts between the state and the target.
+/// Number of parts buffered between the state and the target.
 const PARTS_IN_FLIGHT: usize = 4;
-/// A leader that was out of touch for a moment, as on a busy machine, is asked as often.
+/// Number of attempts if the leader briefly loses contact with its peers, as on a busy machine.
 const TRIES: usize = 3;
-/// A stream that is silent for longer is given up.
+/// Idle timeout for the snapshot stream.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 const FINDINGS: [&FindingKind; 3] = [&SNAPSHOT_FAILED, &SNAPSHOT_STALE, &SNAPSHOT_UNSCHEDULED];
 
-/// Saves what is due while this node leads, until dropped.
+/// Saves due snapshots while this node is the leader, until the future is dropped.
 pub(crate) async fn run(shared: &Shared) {
     if let Some(config) = &shared.config.snapshots {
         let next = config.schedule.told(shared.env.clock.now());
@@ -82,15 +84,16 @@ fn age_ms(state: &State, now: LogTime) -> Option<u64> {
 }
 
 async fn round(shared: &Shared) -> Result<(), ApiError> {
-    // Never this node's own clock: one that is a year ahead would save once and then for a year no
-    // more, and one jump of all of them would remove what is kept for days (invariant T1).
+    // Use log time, never this node's clock (invariant T1). A clock that is a year ahead would save
+    // once and then stop for a year, and a jump of all clocks would prune snapshots that are kept
+    // by age.
     let now = shared.raft.log_time_now().await;
     let local = shared.raft.local();
     let is_first = local.members.contains_key(&FIRST_NODE);
     if waits_for_restore(&local.state, is_first) || !is_owed(&shared.config, &local.state, now) {
         return Ok(());
     }
-    // Not before everything is applied that an earlier leader recorded.
+    // First apply everything that an earlier leader recorded.
     let view = shared.raft.applied(shared.raft.read_index().await?).await?;
     let state = view.state;
     let Some(config) = &shared.config.snapshots else {
@@ -138,11 +141,12 @@ async fn round(shared: &Shared) -> Result<(), ApiError> {
     Ok(())
 }
 
-/// The id of a new fleet's first coordinator. A fleet that is founded again goes on behind the last one.
+/// The ID of a new fleet's first coordinator. A fleet that is recreated from a snapshot continues
+/// after the last ID.
 const FIRST_NODE: NodeId = NodeId::new(1);
 
-/// Whether this fleet was founded from a snapshot that is not restored yet. One that it saved would be newer
-/// than the one that is needed, and hold nothing.
+/// Returns whether this fleet was created from a snapshot that is not restored yet. A snapshot
+/// saved now would be empty, yet newer than the one that is needed.
 fn waits_for_restore(state: &State, has_first_node: bool) -> bool {
     let is_new = state.fleet().is_some_and(|fleet| fleet.generation == 0);
     let had_first_node = has_first_node || state.nodes().any(|node| node.id == FIRST_NODE);
@@ -150,12 +154,12 @@ fn waits_for_restore(state: &State, has_first_node: bool) -> bool {
     state.restore().is_some() || (is_new && is_empty && !had_first_node)
 }
 
-/// Whether the fleet had a schedule, and this config has none without saying so.
+/// Returns whether the fleet had a schedule that this config omits without disabling it explicitly.
 fn is_missed(config: &Config, state: &State) -> bool {
     config.snapshots.is_none() && !config.never_snapshots && state.last_snapshot().is_some()
 }
 
-/// Whether there is anything to do, as far as this node knows by itself.
+/// Returns whether there is work to do, judging from the local state.
 fn is_owed(config: &Config, state: &State, now: LogTime) -> bool {
     let stands = |kind| Topic::of_fleet(kind).standing(state).is_some();
     match &config.snapshots {
@@ -172,7 +176,7 @@ fn is_owed(config: &Config, state: &State, now: LogTime) -> bool {
     }
 }
 
-/// Saves one, and records how it ended. An error is only that it could not be recorded.
+/// Saves a snapshot and records the result. Fails only if the result cannot be recorded.
 async fn save(shared: &Shared, config: &SnapshotsConfig, due: LogTime) -> Result<(), ApiError> {
     let _protected = shared.keeper.protect_pruned_objects();
     let began = shared.env.clock.elapsed_millis();
@@ -180,7 +184,7 @@ async fn save(shared: &Shared, config: &SnapshotsConfig, due: LogTime) -> Result
     let mut tries = 1;
     let saved = loop {
         match save_to_target(shared, config, due).await {
-            // Nothing is wrong with the target: waiting for the time of what failed would help nobody.
+            // The target is not at fault, so retry immediately instead of after the usual delay.
             Err(Failure::Fleet(error)) if tries < TRIES && shared.raft.status().is_leader => {
                 tracing::info!(event = "scheduled_snapshot_again", %error, "retrying the snapshot");
                 tries += 1;
@@ -216,7 +220,7 @@ async fn save(shared: &Shared, config: &SnapshotsConfig, due: LogTime) -> Result
     match saved {
         Ok((target, saved)) => {
             clear(shared, &state, &SNAPSHOT_FAILED).await?;
-            // While nobody knows the time, nothing is too old.
+            // Do not prune by age while log time is frozen.
             if !state.time_is_frozen() {
                 thin_out(shared, config, &target, &saved.name).await;
             }
@@ -229,9 +233,9 @@ async fn save(shared: &Shared, config: &SnapshotsConfig, due: LogTime) -> Result
     }
 }
 
-/// Why a snapshot was not saved.
+/// The reason why a snapshot was not saved.
 enum Failure {
-    /// The coordinators were not in touch with each other to the end.
+    /// The coordinators lost contact before the snapshot was complete.
     Fleet(ApiError),
     Other(ApiError),
 }
@@ -247,7 +251,8 @@ async fn save_to_target(
     config: &SnapshotsConfig,
     due: LogTime,
 ) -> Result<(Arc<Target>, Saved), Failure> {
-    // Anew for each: credentials rotate, and what was missing the last time may be there now.
+    // Reopen the target each time, because credentials rotate and a missing target may have
+    // appeared.
     let target = Arc::new(Target::open(config)?);
     let bytes_max = {
         let state = shared.raft.local().state;
@@ -263,7 +268,7 @@ async fn save_to_target(
             .env
             .blocking("write-scheduled-snapshot", move || target.save(due, bytes_max, receiver))
     };
-    // Owns the sender: the writer's parts end with it.
+    // This future owns the sender, so the writer's input ends with it.
     let reading = async move {
         loop {
             let part = tokio::time::timeout(SILENCE_MAX, stream.next()).await.map_err(|_| {
@@ -275,14 +280,14 @@ async fn save_to_target(
             let Some(message) = part else { return Ok(()) };
             let Some(part) = message.map_err(ApiError::from)?.part else { continue };
             if sender.send(part).await.is_err() {
-                // The writer tells why.
+                // The writer reports the cause.
                 return Ok(());
             }
         }
     };
     let (read, written): (Result<(), ApiError>, _) = futures::join!(reading, writing);
     let written = written.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
-    // That the stream broke is why the file has no end.
+    // Report a broken stream first, because it is the cause of the truncated file.
     read.map_err(|error| match error.code() {
         Code::Unavailable => Failure::Fleet(error),
         _ => Failure::Other(error),
@@ -290,7 +295,8 @@ async fn save_to_target(
     Ok((target, written?))
 }
 
-/// Removes what need not be kept any more. That it cannot is no reason to call the snapshot bad.
+/// Deletes the snapshots that are no longer retained. A failure is only logged and does not fail
+/// the new snapshot.
 async fn thin_out(shared: &Shared, config: &SnapshotsConfig, target: &Arc<Target>, good: &str) {
     let keep = plan::Keep { last: config.keep_last, days: config.keep_days };
     let now = shared.raft.log_time_now().await;
@@ -317,7 +323,7 @@ async fn thin_out(shared: &Shared, config: &SnapshotsConfig, target: &Arc<Target
     }
 }
 
-/// A reason as one line that fits into the state.
+/// Reduces a message to one line that fits in the replicated state.
 fn one_line(text: &str) -> String {
     let mut line: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     line.truncate(line.floor_char_boundary(limits::SNAPSHOT_PROBLEM_BYTES_MAX));
@@ -331,7 +337,7 @@ async fn raise(
     message: String,
 ) -> Result<(), ApiError> {
     let (finding, message) = (Topic::of_fleet(kind), one_line(&message));
-    // Raised again only when it says something else, not every second.
+    // Raise the finding again only if its message changed, not every second.
     let is_said = finding
         .standing(state)
         .is_some_and(|standing| *kind != SNAPSHOT_FAILED || standing.message == message);

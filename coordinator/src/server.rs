@@ -1,5 +1,7 @@
-//! Builds a coordinator out of its parts, serves, and ends it: in order when asked to, at once
-//! when a durable path failed (invariant R3).
+//! Coordinator startup, gRPC server setup and shutdown.
+//!
+//! Shutdown is graceful when requested, and immediate when a durable write path fails (invariant
+//! R3).
 
 use std::net::SocketAddr;
 use std::sync::Arc;
@@ -57,37 +59,36 @@ use crate::{
     wiped,
 };
 
-/// Why a coordinator ended, other than because it was asked to.
+/// The error that stopped a coordinator or prevented it from starting.
 pub type RunError = ApiError;
 
-/// How long open requests may take to finish once the coordinator is asked to end.
+/// Time that in-flight requests have to finish during a graceful shutdown.
 const DRAIN: Duration = Duration::from_secs(5);
-/// How long a state machine that has ended may be ahead of the reason.
+/// Maximum time to wait for Raft to report why the state machine stopped.
 const CAUSE_KNOWN: Duration = Duration::from_secs(2);
-/// Snapshots streamed at one time: each holds an encoded state in memory.
+/// Maximum number of snapshots streamed concurrently. Each holds an encoded state in memory.
 const SNAPSHOTS_OUT_MAX: usize = 2;
-/// Requests of one connection at one time. A proxy of many agents opens more connections.
+/// Maximum number of concurrent requests per connection. A proxy for many agents opens more
+/// connections.
 const STREAMS_PER_CONNECTION: u32 = 256;
-/// Each frame costs a look at the connection, so it may be larger than the 16 KiB with which HTTP/2 begins.
-/// Not by much: what says that a slow client still lives waits for the end of one.
+/// Maximum HTTP/2 frame size. Every frame has a processing cost, so this is above the default of 16
+/// KiB. It stays small because a slow client's keepalive has to wait for the current frame to end.
 const FRAME_BYTES_MAX: u32 = 64 << 10;
 
-/// A coordinator that runs. Boxed, so that all of it is compiled here, and not once more by whoever runs one.
+/// The future of a running coordinator. It is boxed so that it is compiled once in this crate and
+/// not again in every caller.
 type Running = BoxFuture<'static, Result<(), RunError>>;
 
 /// Runs a coordinator until `shutdown` is cancelled.
 ///
 /// # Errors
-/// When it cannot start (config, certificate, data directory, address), or when a durable path
-/// failed while it ran: then the node must not go on.
+/// Fails if the coordinator cannot start (config, certificate, data directory or address), or if a
+/// durable write path fails while it runs. The node must not continue after such a failure.
 pub fn run(config: Config, env: Env, shutdown: CancellationToken) -> Running {
     run_on(config, env, Machine::system(), shutdown)
 }
 
-/// [`run`] on a disk that is handed in.
-///
-/// # Errors
-/// As [`run`].
+/// Like [`run`], but uses the given disk.
 pub fn run_on(config: Config, env: Env, machine: Machine, shutdown: CancellationToken) -> Running {
     Box::pin(serve(config, env, machine, shutdown))
 }
@@ -107,7 +108,7 @@ async fn serve(
     let named = config.bucket.as_ref().filter(|_| handed_in.is_none());
     let bucket = named.map(|bucket| bucket.open("bucket")).transpose()?.or(handed_in);
     let followed = named.cloned().zip(bucket.clone());
-    // Its generation is chosen where it is used.
+    // The generation is a placeholder. It is selected each time the store is used.
     let bucket = bucket.map(|bucket| BucketBundleStore::new(bucket, LogIndex::new(0)));
 
     let peers = Peers::new(
@@ -207,7 +208,7 @@ async fn serve(
             let connections = Box::pin(connections);
             let served =
                 server.serve_with_incoming_shutdown(connections, stopped.cancelled()).await;
-            // Nobody listens any more when the coordinator has ended meanwhile.
+            // The receiver is gone if the coordinator has already stopped.
             let _ = ended.send(served.err().map(|error| error.to_string()));
         }),
     );
@@ -251,7 +252,8 @@ async fn serve(
         raft.settle_writes().await;
     }
     stop_serving.cancel();
-    // After a durable path failed nothing more is promised: open requests are cut off at once.
+    // After a durable write path fails, nothing more may be acknowledged, so in-flight requests are
+    // aborted immediately.
     if outcome.is_ok() && tokio::time::timeout(DRAIN, serving_ended).await.is_err() {
         tracing::info!("aborting requests that did not finish before the shutdown timeout");
     }
@@ -262,7 +264,8 @@ async fn serve(
     outcome.map(drop)
 }
 
-/// Keeps the channels to those who belong to the fleet; ends when this node does not any more.
+/// Updates the peer channels when the membership changes. Returns when this node is removed from
+/// the fleet or the state machine stops.
 async fn follow_membership(this: NodeId, raft: &RaftNode, peers: &Peers) -> ApiError {
     let mut published = raft.watch();
     let mut known = Arc::default();
@@ -271,14 +274,15 @@ async fn follow_membership(this: NodeId, raft: &RaftNode, peers: &Peers) -> ApiE
         if view.state.was_removed(this) {
             return wiped::removed(this);
         }
-        // None before the first entry: those of the config are all there is.
+        // The membership is empty before the first log entry. Until then, the members from the
+        // config apply.
         let is_same = Arc::ptr_eq(&view.members, &known) || view.members == known;
         if !view.members.is_empty() && !is_same {
             peers.learn(&view.members);
             known = view.members;
         }
         if published.changed().await.is_err() {
-            // Raft knows why, in a moment.
+            // Raft reports the cause shortly afterwards.
             let cause = tokio::time::timeout(CAUSE_KNOWN, raft.failed()).await;
             return fatal(cause.as_deref().unwrap_or("the state machine has stopped"));
         }
@@ -301,13 +305,14 @@ async fn router(shared: &Shared) -> Result<Router, ApiError> {
     let broken =
         |error: tonic_reflection::server::Error| ApiError::new(Code::Internal, error.to_string());
     let reflection = schema().build_v1().map_err(broken)?;
-    // The only one that Python's library speaks.
+    // Python's gRPC library supports only this version of reflection.
     let older_reflection = schema().build_v1alpha().map_err(broken)?;
     let server = Server::builder()
-        // With the certificate of now on both sides; what runs is let to its end.
+        // Forces periodic reconnects so that both sides use their current certificates. In-flight
+        // requests may finish.
         .max_connection_age(shared.config.certificates.connection_age())
-        // What a client may send before anybody reads it: memory that it costs us. Still 20 MB/s of one
-        // stream at a distance of 100 ms.
+        // The window bounds the memory for data that a client has sent and the server has not yet
+        // read. It still allows 20 MB/s per stream at a latency of 100 ms.
         .initial_stream_window_size(2 << 20)
         .initial_connection_window_size(4 << 20)
         .max_frame_size(FRAME_BYTES_MAX)
@@ -374,13 +379,13 @@ async fn router(shared: &Shared) -> Result<Router, ApiError> {
 type Certified<S> =
     InterceptedService<Revocable<S>, fn(Request<()>) -> Result<Request<()>, Status>>;
 
-/// The service for those who show a certificate of this fleet, as long as it counts.
+/// Wraps a service so that it requires a valid, unrevoked client certificate from this fleet.
 fn certified<S>(shared: &Shared, service: S) -> Certified<S> {
     let revocable = Revocable::new(service, shared.raft.clone(), shared.certificates.clone());
     InterceptedService::new(revocable, require_certificate)
 }
 
-/// Reads the certificate and compares it with the config.
+/// Loads the TLS certificate and checks that its fleet and node ID match the config.
 pub(crate) fn load_tls(config: &Config) -> Result<TlsMaterial, ApiError> {
     let tls = TlsFiles::load(&config.tls)?;
     let identity = tls.identity();

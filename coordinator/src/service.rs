@@ -1,5 +1,5 @@
-//! The gRPC services, one file each, and what they share: who calls, which view of the state,
-//! how a write becomes an outcome, and how an error leaves the house.
+//! The coordinator's gRPC services, one per file, and their shared code: caller authentication,
+//! linearizable and stale reads, Raft writes, audit recording and error conversion.
 
 mod acts;
 mod admission;
@@ -81,14 +81,14 @@ pub(crate) use updates::UpdatesService;
 /// The stream type of all server-streaming methods.
 pub(crate) type ReceiverStreamOf<M> = ReceiverStream<Result<M, Status>>;
 
-/// A peer that does not tell its status in this time is shown as not reachable.
+/// A peer that does not report its status within this time is shown as unreachable.
 const STATUS_DEADLINE: Duration = Duration::from_millis(800);
 
-/// What all services work with.
+/// Shared handle to the components that all services use.
 #[derive(Clone)]
 pub(crate) struct Shared(Arc<Parts>);
 
-/// The parts of a running coordinator.
+/// The components of a running coordinator.
 pub(crate) struct Parts {
     pub(crate) config: Config,
     pub(crate) authority: Option<Arc<Authority>>,
@@ -107,7 +107,7 @@ pub(crate) struct Parts {
     pub(crate) certificates: Arc<Certificates>,
     pub(crate) feed: Feed,
     pub(crate) sessions: Lender,
-    /// Ends the calls that have no end of their own.
+    /// Cancelled on shutdown to end calls that would otherwise run indefinitely.
     pub(crate) stopping: CancellationToken,
 }
 
@@ -118,7 +118,8 @@ impl Deref for Shared {
     }
 }
 
-/// Makes clocks, of which only the differences mean something, distances from their median.
+/// Converts clock readings, which are meaningful only relative to each other, to offsets from their
+/// median.
 fn relative_to_median(statuses: &mut [v1::NodeStatus]) {
     let mut clocks: Vec<i64> = statuses.iter().filter_map(|node| node.clock_offset_ms).collect();
     clocks.sort_unstable();
@@ -128,13 +129,14 @@ fn relative_to_median(statuses: &mut [v1::NodeStatus]) {
     }
 }
 
-/// A refusal that `apply` did not foresee for this command: a bug.
+/// Returns the internal error for an outcome that the command should never produce. This indicates
+/// a bug.
 fn unexpected(outcome: &Outcome) -> ApiError {
     ApiError::new(Code::Internal, format!("unexpected result from the state machine: {outcome:?}"))
 }
 
-/// What an agent hears whose cluster is not in the state. A fleet without any is one that a snapshot is
-/// being restored into, or will be.
+/// Returns the error for an agent whose cluster is not in the state. A fleet without clusters is
+/// assumed to be undergoing or awaiting a snapshot restore.
 fn no_cluster(state: &State) -> ApiError {
     if state.restore().is_some() || state.clusters().next().is_none() {
         return ApiError::new(
@@ -168,7 +170,7 @@ impl Shared {
         Ok(caller)
     }
 
-    /// The state to answer from: confirmed by a quorum, unless stale was asked for (R4).
+    /// Returns the state to read from. It is confirmed by a quorum unless `stale` is set (R4).
     async fn view(&self, stale: bool) -> Result<Published, ApiError> {
         if stale { Ok(self.raft.local()) } else { self.raft.read().await }
     }
@@ -182,7 +184,7 @@ impl Shared {
         }
     }
 
-    /// Has a command of a client committed; a refusal becomes its error.
+    /// Commits a client's command through Raft, converting a refusal to an error.
     async fn write(
         &self,
         write_id: Option<&v1::WriteId>,
@@ -193,7 +195,8 @@ impl Shared {
         }
         let mut lent = self.sessions.lend(&*self.env.random);
         match self.accepted(core_request(Some(lent.write), command.clone())).await {
-            // Nothing was done: the session lay idle for a day.
+            // The session expired after being idle for a day. The command was not applied, so it is
+            // safe to retry.
             Err(error) if error.code() == Code::SessionExpired => {
                 lent.begin_anew(&*self.env.random);
                 self.accepted(core_request(Some(lent.write), command)).await
@@ -207,7 +210,7 @@ impl Shared {
         let (outcome, _) = self.raft.propose(request).await?;
         match outcome {
             Outcome::Refused(refusal) => {
-                // `apply` recorded it.
+                // `apply` has already recorded the refusal in the audit log.
                 Asked::recorded();
                 Err(ApiError::new(refusal.code(), refusal.to_string()))
             }
@@ -215,9 +218,10 @@ impl Shared {
         }
     }
 
-    /// Records an act that is no command of its own: before it is done, so that none is done unseen.
+    /// Records an audit event for an action that has no command of its own. Call it before the
+    /// action, so that no action goes unrecorded.
     async fn record_act(&self, act: &str, subject: Subject) -> Result<(), ApiError> {
-        // Below this level there is no audit log.
+        // The audit log does not exist below this feature level.
         if self.raft.local().state.level() < Level::new(2) {
             return Ok(());
         }
@@ -229,11 +233,12 @@ impl Shared {
         }
     }
 
-    /// Records that an operator reads a cluster's bundles: the first of many calls.
+    /// Records an audit event when a user reads a cluster's bundles. Only the first in a series of
+    /// reads is recorded.
     async fn record_read(&self, cluster: ClusterId) -> Result<(), ApiError> {
         let Some(sender) = Asked::sender() else { return Ok(()) };
         let now_ms = self.env.clock.elapsed_millis();
-        // An agent reads what it wrote.
+        // An agent reads only its own data, so its reads are not audited.
         if matches!(sender.actor, Actor::Agent(_))
             || !self.readers.is_new(&sender.actor, cluster, now_ms)
         {
@@ -244,9 +249,11 @@ impl Shared {
         Ok(())
     }
 
-    /// Runs a method, measures it, turns its error into a status, and has a refusal recorded.
+    /// Runs a gRPC method, records its metrics, converts its error to a `Status`, and queues an
+    /// audit event if the request was denied.
     ///
-    /// The work is boxed at once: methods' futures are nested deeper than the compiler follows.
+    /// The future is boxed immediately because the methods' futures would exceed the compiler's
+    /// recursion limit.
     fn answer<'a, T: Send + 'a>(
         &'a self,
         method: &'static str,
@@ -307,7 +314,7 @@ impl Shared {
         ))
     }
 
-    /// What is told without counting anything.
+    /// Returns the node status without the storage usage, which would have to be counted.
     fn brief_status(&self) -> v1::GetNodeStatusResponse {
         let raft = self.raft.status();
         let mut status = v1::GetNodeStatusResponse {
@@ -356,7 +363,8 @@ impl Shared {
             let reached = self.status_of(*id).await;
             let reachable = reached.is_some();
             let status = reached.unwrap_or_default();
-            // What its clock would say at the same moment on all of them.
+            // Subtracting the local elapsed time makes readings taken at different times
+            // comparable.
             let elapsed = i64::try_from(self.env.clock.elapsed_millis()).unwrap_or(i64::MAX);
             let clock = i64::try_from(status.clock_ms).ok().filter(|clock| *clock > 0);
             let level = Levels::told(status.level_min, status.level_max).max;
@@ -387,7 +395,7 @@ impl Shared {
         statuses
     }
 
-    /// Scrubs this node or, through it, another.
+    /// Scrubs this node, or forwards the request to another node, and streams the progress.
     async fn scrub_stream(
         &self,
         node: NodeId,

@@ -1,5 +1,7 @@
-//! Tells people of clusters of whose agents nothing comes any more. An agent that runs raises its own
-//! findings, also that its points get too old; for one that does not run nobody speaks but the leader.
+//! Raises a finding for each cluster whose agent has stopped reporting.
+//!
+//! A running agent raises its own findings, including one for outdated backups. Only the leader can
+//! report an agent that is not running.
 
 use std::collections::BTreeSet;
 
@@ -9,27 +11,28 @@ use proto_types::{ClusterId, LogTime, Severity, count};
 
 use crate::config::FindingsConfig;
 
-/// Silence of so many times as long is critical.
+/// The finding becomes critical after this multiple of the configured threshold.
 const CRITICAL_AFTER: u64 = 3;
-/// How many findings change in one round of the leader.
+/// Maximum number of findings changed per leader round.
 const ROUND_MAX: usize = 32;
 const HOUR_MS: u64 = 3_600_000;
 
-/// What a coordinator remembers of log time, so that it knows who was silent when it leads.
+/// Tracks log time on each coordinator, so that it can detect silent agents when it is the leader.
 #[derive(Debug, Default)]
 pub(crate) struct SilenceWatch {
     is_frozen: bool,
-    /// When log time last went on after it was frozen. The jump was no time in which an agent could have
-    /// backed up, and points of before have the time of before.
+    /// Log time at which the last freeze ended. The jump does not count as silence: agents could
+    /// not back up during it, and earlier backups carry the earlier time.
     flows_since: LogTime,
-    /// When this process first looked as the leader. Whether log time jumped before it cannot know.
+    /// Time of this process's first check as the leader. It cannot know whether log time jumped
+    /// before then.
     first_look: Option<LogTime>,
-    /// Clusters with so many findings that there is no room for this one.
+    /// Clusters that have reached the finding limit, so that this finding cannot be raised.
     full: BTreeSet<ClusterId>,
 }
 
 impl SilenceWatch {
-    /// Looks whether log time flows; on every coordinator, whoever leads.
+    /// Records the end of a log time freeze. Runs on every coordinator, not only on the leader.
     pub(crate) fn follow(&mut self, state: &State) {
         let was_frozen = std::mem::replace(&mut self.is_frozen, state.time_is_frozen());
         if was_frozen && !self.is_frozen {
@@ -37,7 +40,8 @@ impl SilenceWatch {
         }
     }
 
-    /// The findings that the leader owes, raised and cleared; none while log time is frozen.
+    /// Returns the commands that raise or clear silent-agent findings. Returns none while log time
+    /// is frozen.
     pub(crate) fn owed(
         &mut self,
         config: FindingsConfig,
@@ -48,17 +52,18 @@ impl SilenceWatch {
             return Vec::new();
         }
         let first_look = *self.first_look.get_or_insert(now);
-        // After a restore the newest points are as old as the snapshot.
+        // After a restore, the newest backups are as old as the snapshot.
         let since = state.restored_at().map_or(self.flows_since, |at| at.max(self.flows_since));
         let after_ms = config.agent_silent_after_hours.saturating_mul(HOUR_MS);
         let owed = state.clusters().filter_map(|cluster| {
             let heard = state.last_heard(cluster).max(since);
             let silent_ms = now.millis_since(heard);
-            // Whom an admin revoked is not waited for.
+            // A revoked agent is not expected to report.
             let party = state.party(&PartyId::Agent(cluster.id));
             let is_expected = !party.is_some_and(|party| party.is_revoked());
             let of = |silent_ms| severity(silent_ms, after_ms).filter(|_| is_expected);
-            // Raised for what this process saw itself; what stands stays while it may be true.
+            // Raise the finding only for silence that this process observed, but keep an open
+            // finding while it may still be true.
             let seen = of(now.millis_since(heard.max(first_look)));
             let standing = standing(state, cluster);
             let severity = seen.max(standing.min(of(silent_ms)));
@@ -78,18 +83,18 @@ impl SilenceWatch {
     }
 }
 
-/// How severe the finding is that stands of this cluster.
+/// Returns the severity of the cluster's open silent-agent finding, if any.
 fn standing(state: &State, cluster: &Cluster) -> Option<Severity> {
     let finding = Topic::of_cluster(&AGENT_SILENT, cluster.id);
     finding.standing(state).map(|standing| standing.severity)
 }
 
-/// Whether one more finding of this cluster would be refused.
+/// Returns `true` if the cluster has reached the finding limit.
 fn is_full(state: &State, cluster: &Cluster) -> bool {
     state.findings_of(Scope::Cluster(cluster.id)).count() >= limits::FINDINGS_PER_SCOPE_MAX
 }
 
-/// What so long a silence is.
+/// Returns the severity for a silence of this duration.
 fn severity(silent_ms: u64, after_ms: u64) -> Option<Severity> {
     if after_ms == 0 || silent_ms < after_ms {
         None
@@ -100,7 +105,7 @@ fn severity(silent_ms: u64, after_ms: u64) -> Option<Severity> {
     }
 }
 
-/// Raises or clears the finding of one cluster.
+/// Returns the command that raises or clears a cluster's finding.
 fn finding(cluster: &Cluster, severity: Option<Severity>, silent_ms: u64) -> Command {
     let finding = Topic::of_cluster(&AGENT_SILENT, cluster.id);
     let Some(severity) = severity else { return finding.clear() };
@@ -118,7 +123,7 @@ mod tests {
     use super::*;
     use crate::authority::tests::run_at;
 
-    /// A fleet with one cluster that has points.
+    /// Snapshot of a fleet with one cluster that has backups.
     const FLEET: &[u8] = include_bytes!("../tests/fixtures/v4.snapshot");
 
     #[test]
@@ -171,7 +176,7 @@ mod tests {
         run_at(&mut state, at(601), cleared[0].clone());
         assert_eq!(owed(&mut watch, &state, at(647)), []);
         assert_eq!(owed(&mut watch, &state, at(648)).len(), 1);
-        // It would be refused in every round.
+        // At the finding limit, the command would be rejected in every round.
         let have = state.findings_of(Scope::Cluster(id)).count();
         for n in have..256 {
             run_at(&mut state, at(648), raise(Scope::Cluster(id), "other", n.to_string()));
@@ -196,7 +201,7 @@ mod tests {
             run_at(&mut state, at(hours), raised[0].clone());
             assert_eq!(owed(&mut watch, &state, at(hours + 1)), [], "it stands");
         }
-        // As if a point had come an hour ago.
+        // Simulate a backup committed an hour ago.
         assert!(matches!(owed(&mut watch, &state, at(1))[..], [Command::ClearFinding(_)]));
 
         let jump = Jump { by_ms: 1, elapsed_known: true, nodes: [].into() };

@@ -1,6 +1,8 @@
-//! A snapshot of the coordinators in one file (invariant S1): what `strongroom snapshot` writes and
-//! reads. A tar under zstd of `meta.json`, `state.bin`, `audit/<number>`, `bundles/<sha256>`, `SHA256SUMS` and, last,
-//! `seal.json`, without which it is no snapshot. The bytes are in `docs/formats-snapshot.md`.
+//! The coordinator snapshot file, which `strongroom snapshot` writes and reads (invariant S1).
+//!
+//! The file is a zstd-compressed tar archive of `meta.json`, `state.bin`, `audit/<number>`,
+//! `bundles/<sha256>`, `SHA256SUMS` and finally `seal.json`, without which it is invalid.
+//! `docs/formats-snapshot.md` specifies the format.
 
 mod anew;
 mod audit;
@@ -39,14 +41,17 @@ pub(crate) const SEAL: &str = "seal.json";
 pub(crate) const BUNDLES: &str = "bundles/";
 pub(crate) const AUDIT: &str = "audit/";
 const FORMAT: &str = "strongroom snapshot";
-/// Version 2 has no segments of the audit log, and up to 3 a file with bundles has every one. The oldest is
-/// written that can say it: older programs read that too. Version 5 adds the feature level of the state.
+/// Newest format version. Version 2 has no audit log segments. Up to version 3, a file that
+/// includes bundles has all of them. Version 5 adds the state's feature level.
+///
+/// The oldest version that can represent the snapshot is written, so that older releases can read
+/// it.
 const VERSION: u32 = 5;
 const VERSION_WITHOUT_LEVEL: u32 = 4;
 const VERSION_WITH_ALL_BUNDLES: u32 = 3;
 const VERSION_WITHOUT_AUDIT: u32 = 2;
 
-/// `meta.json`: what the snapshot is of.
+/// The snapshot's metadata, stored in `meta.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Meta {
@@ -55,30 +60,31 @@ pub struct Meta {
     /// The feature level that a reader must support; absent before version 5.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     level: Option<u16>,
-    /// The fleet.
+    /// The fleet's ID.
     pub fleet: FleetId,
-    /// Its name.
+    /// The fleet's name.
     pub fleet_name: String,
-    /// The leader it was read from.
+    /// Node ID of the leader that the snapshot was read from.
     pub leader: u64,
     /// The leader's term.
     pub term: u64,
-    /// The log index that a quorum confirmed before the state was taken.
+    /// The log index that a quorum confirmed before the state was captured.
     pub confirmed_index: u64,
-    /// The log index the state is of; never before the confirmed one.
+    /// The log index of the state. It is never less than `confirmed_index`.
     pub index: u64,
-    /// The state's log time, in milliseconds since 1970.
+    /// The state's log time, in milliseconds since the Unix epoch.
     pub log_time_ms: u64,
-    /// Whether the bundles are in it.
+    /// Whether the file includes the bundles.
     pub includes_bundles: bool,
-    /// Version of the program that read it.
+    /// The strongroom version that produced the snapshot.
     pub program: String,
-    /// The coordinators of then, voters or not.
+    /// Node IDs of all coordinators at the time, including non-voters.
     pub nodes: BTreeSet<u64>,
 }
 
 impl Meta {
-    /// The meta of a snapshot of this state; none before there is a fleet.
+    /// Builds the metadata for a snapshot of `state`. Returns `None` if the fleet is not
+    /// initialized.
     pub(crate) fn new(
         state: &State,
         (leader, term): (u64, u64),
@@ -119,19 +125,20 @@ impl Meta {
     }
 }
 
-/// `seal.json`: that the leader led until the last byte was read.
+/// Proof that the leader kept its leadership until the last byte was read, stored in `seal.json`.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct Seal {
-    /// The leader.
+    /// The leader's node ID.
     pub leader: u64,
-    /// Its term.
+    /// The leader's term.
     pub term: u64,
-    /// The entry that only it could have appended, after the last byte.
+    /// Log index of an entry that only this leader could have appended, committed after the last
+    /// byte.
     pub sealed_index: u64,
-    /// The nonce in that entry, hexadecimal.
+    /// The nonce in that entry, in hexadecimal.
     pub nonce: String,
-    /// SHA-256 of `SHA256SUMS` as the leader computed it, hexadecimal.
+    /// SHA-256 of `SHA256SUMS` as computed by the leader, in hexadecimal.
     pub sums_sha256: String,
 }
 
@@ -147,31 +154,28 @@ impl From<proto::v1::SnapshotSeal> for Seal {
     }
 }
 
-/// Why a file is no good snapshot.
+/// An error in reading, writing or validating a snapshot file.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotFileError {
-    /// Reading or writing failed.
     #[error("cannot {what} the snapshot: {source}")]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// Some other file.
     #[error("not a strongroom snapshot: {what}")]
     NotASnapshot {
-        /// How one can tell.
+        /// The reason why the file was not recognized.
         what: String,
     },
-    /// Of a newer program, or of one from before the first release.
+    /// The format version is from a newer release or predates the first release.
     #[error("the snapshot has version {found}: {}", if *found < VERSION_WITHOUT_AUDIT {
         "no strongroom release writes or reads this version"
     } else {
         "use a newer strongroom"
     })]
     Version {
-        /// Its version.
+        /// The file's format version.
         found: u32,
     },
     /// The state has a feature level that this version does not support.
@@ -184,19 +188,18 @@ pub enum SnapshotFileError {
         /// The level of the state.
         found: u16,
     },
-    /// It is as it was saved, and its state has what only a newer program knows.
+    /// The file is intact, but its state contains data that only a newer release can decode.
     #[error("the snapshot is intact, but requires a newer strongroom: {0}")]
     Newer(#[source] coordinator_core::codec::DecodeError),
-    /// Not to its end.
     #[error("the snapshot is truncated; save it again, or use another copy")]
     CutShort,
-    /// No seal: nobody proved that its leader led to the end.
+    /// `seal.json` is missing.
     #[error(
         "the snapshot has no final leader confirmation, so the leader may have changed while it \
          was saved; save it again"
     )]
     Unsealed,
-    /// More than any fleet takes back.
+    /// The state exceeds the size that can be restored.
     #[error(
         "the coordinators' state is {}, but a snapshot can only be restored up to {}; split the \
          clusters across several fleets, or delete clusters that you no longer need",
@@ -204,24 +207,25 @@ pub enum SnapshotFileError {
         ByteCount::new(limits::RESTORE_BYTES_MAX)
     )]
     TooLarge {
-        /// Bytes of the encoded state.
+        /// Size of the encoded state in bytes.
         bytes: u64,
     },
-    /// Something in it is not as it was.
+    /// An entry failed an integrity check.
     #[error("the snapshot is damaged: {entry} {what}; use another copy")]
     Damaged {
-        /// The entry.
+        /// Name of the damaged entry.
         entry: String,
-        /// What is wrong.
+        /// Description of the damage.
         what: String,
     },
 }
 
-/// What a disk answers that cannot read a sector.
+/// The OS error code for an unreadable sector.
 const EIO: i32 = 5;
 
 impl SnapshotFileError {
-    /// Whether something of the file may be whole all the same: see [`salvage`].
+    /// Returns `true` if the file is damaged, so that parts of it may still be intact. See
+    /// [`salvage`].
     #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
@@ -230,7 +234,7 @@ impl SnapshotFileError {
         }
     }
 
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -247,10 +251,8 @@ impl SnapshotFileError {
     }
 }
 
-/// Saving, inspecting and restoring have one limit: what is saved comes back.
-///
-/// # Errors
-/// [`SnapshotFileError::TooLarge`].
+/// Fails with [`SnapshotFileError::TooLarge`] if the state is too large to restore. Saving,
+/// inspecting and restoring share this limit, so that every saved snapshot can be restored.
 pub(crate) fn require_restorable(state_bytes: u64) -> Result<(), SnapshotFileError> {
     match state_bytes {
         bytes if bytes > limits::RESTORE_BYTES_MAX => Err(SnapshotFileError::TooLarge { bytes }),
@@ -258,7 +260,7 @@ pub(crate) fn require_restorable(state_bytes: u64) -> Result<(), SnapshotFileErr
     }
 }
 
-/// Lines of `SHA256SUMS`, in the order of the entries.
+/// The lines of `SHA256SUMS`, in entry order.
 #[derive(Debug, Default)]
 pub(crate) struct Sums {
     text: String,
@@ -269,7 +271,7 @@ impl Sums {
         self.text.push_str(&format!("{}  {name}\n", hex::encode(sha256)));
     }
 
-    /// A line as [`Self::add`] writes it.
+    /// Appends a line that is already in the format of [`Self::add`].
     fn push(&mut self, line: &str) {
         self.text.push_str(line);
     }

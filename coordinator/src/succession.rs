@@ -1,6 +1,8 @@
-//! This coordinator follows the fleet's certificate authority: when the state has another one, it takes
-//! the new intermediate over, which was brought to it before or which it asks its peers for, and has
-//! itself certified anew. Trust moves by `proto::succession`, as everybody's does.
+//! A coordinator's part in rotating the fleet's certificate authority (CA).
+//!
+//! When the state records a new CA, the coordinator adopts the new intermediate, which was either
+//! sent to it in advance or is fetched from a peer, and renews its own certificate. Trusted roots
+//! are updated by `proto::succession`, as for all other principals.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -21,11 +23,11 @@ use crate::peers::Peers;
 use crate::raft::RaftNode;
 use crate::service::core_request;
 
-/// After a try that did not succeed.
+/// Delay before a retry, and timeout for fetching the CA from a peer.
 const AGAIN: Duration = Duration::from_secs(2);
 
-/// What is said of the authorities by who certifies with `own`: never more than it can certify itself,
-/// or whoever asks would be told to come for what is not there yet.
+/// Returns the CA chain that a coordinator with the intermediate `own` advertises. It never
+/// includes a CA newer than `own`, or clients would request certificates that it cannot issue yet.
 pub(crate) fn said(state: &State, own: &Intermediate) -> Authorities {
     let former: Vec<FormerRoot> = state
         .former_authorities()
@@ -42,7 +44,8 @@ pub(crate) fn said(state: &State, own: &Intermediate) -> Authorities {
     Authorities { number, root, former: former.into_iter().take(at).collect() }
 }
 
-/// Notes that a party showed a certificate of the newest authority, where somebody waits for it.
+/// Records that a principal presented a certificate from the newest CA, if a rotation is waiting
+/// for it.
 pub(crate) async fn note_shown(
     raft: &RaftNode,
     party: PartyId,
@@ -59,7 +62,8 @@ pub(crate) async fn note_shown(
     Ok(())
 }
 
-/// What this coordinator is told when it looks after its own certificate.
+/// Returns the advertised CA chain for this coordinator's own certificate check, and records which
+/// CA it currently uses.
 pub(crate) async fn look(
     this: NodeId,
     authority: &Authority,
@@ -71,13 +75,14 @@ pub(crate) async fn look(
     if state.authority().is_none() {
         return Ok(None);
     }
-    // Before anybody may end the one before.
+    // Update the peer connections before recording the move, after which the previous CA may be
+    // retired.
     peers.show(tls.facts().authority);
     note_shown(raft, PartyId::Coordinator(this), tls.facts().authority).await?;
     Ok(Some(said(&state, &authority.intermediate())))
 }
 
-/// Takes over each newer authority that the state has, until dropped.
+/// Adopts each newer CA that appears in the state. Runs until dropped.
 pub(crate) async fn follow(
     env: &Env,
     authority: Option<&Authority>,
@@ -137,13 +142,13 @@ async fn take_over(
     authority.adopt(env, next).await
 }
 
-/// An authority as it travels between coordinators.
+/// Parses a CA from the message that coordinators exchange.
 pub(crate) fn read(message: v1::CoordinatorsAuthority) -> Result<Intermediate, ApiError> {
     let key = Zeroizing::new(message.authority_key_pem);
     Intermediate::from_pem(message.authority_pem.as_bytes(), &key)
 }
 
-/// The same.
+/// Converts a CA to the message that coordinators exchange.
 pub(crate) fn message(authority: &Intermediate) -> v1::CoordinatorsAuthority {
     v1::CoordinatorsAuthority {
         authority_pem: authority.chain().to_owned(),
@@ -151,15 +156,15 @@ pub(crate) fn message(authority: &Intermediate) -> v1::CoordinatorsAuthority {
     }
 }
 
-/// Where an authority waits that was brought and does not count yet: key and certificates in one file,
-/// so that it is there whole or not at all.
+/// Returns the path of a CA that was received but is not yet active. Its key and certificates share
+/// one file, so that they are written atomically.
 fn waiting(files: &AuthorityFiles) -> PathBuf {
     let mut name = files.certificate.file_name().unwrap_or_default().to_owned();
     name.push(".successor");
     files.certificate.with_file_name(name)
 }
 
-/// Reads what waits; half a file, or none, is nothing.
+/// Reads the pending CA. Returns `None` if the file is missing or incomplete.
 pub(crate) fn read_waiting(files: &AuthorityFiles) -> Option<Intermediate> {
     let text = Zeroizing::new(std::fs::read_to_string(waiting(files)).ok()?);
     let at = text.find("-----BEGIN CERTIFICATE")?;
@@ -171,7 +176,8 @@ fn pair(files: &AuthorityFiles) -> TlsFiles {
     TlsFiles { ca: PathBuf::new(), certificate: files.certificate.clone(), key: files.key.clone() }
 }
 
-/// Finishes a takeover that was interrupted between certificate and key: the key beside fits then.
+/// Completes an adoption that was interrupted after replacing the certificate but before replacing
+/// the key. The staged key then matches the certificate.
 pub(crate) fn finish_takeover(files: &AuthorityFiles, chain: &[u8]) -> Option<Intermediate> {
     let pair = pair(files);
     let key = pair.left_key()?;
@@ -190,7 +196,7 @@ fn remove(path: &Path) -> Result<(), ApiError> {
 }
 
 impl Authority {
-    /// Keeps an authority that is to count soon: on the disk when this returns.
+    /// Stores a CA that is about to become active. It is on disk when this returns.
     pub(crate) async fn take(&self, env: &Env, next: Intermediate) -> Result<(), ApiError> {
         let next = Arc::new(next);
         let (files, kept) = (self.files().clone(), next.clone());
@@ -203,7 +209,7 @@ impl Authority {
         Ok(())
     }
 
-    /// Certifies by it from now on.
+    /// Switches to issuing certificates from `next`.
     async fn adopt(&self, env: &Env, next: Arc<Intermediate>) -> Result<(), ApiError> {
         let (files, new) = (self.files().clone(), next.clone());
         let replace = move || {

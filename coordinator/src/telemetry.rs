@@ -1,6 +1,7 @@
-//! Everything this coordinator tells the outside while it runs: one function per fact, which
-//! writes the log event and the metrics together. The names here are all there are; dashboards
-//! are tested against [`METRICS`].
+//! The coordinator's log events and Prometheus metrics.
+//!
+//! Each event has one function that writes both the log entry and the metrics. All metric names are
+//! defined here, and the dashboards are tested against [`METRICS`].
 
 use std::collections::BTreeMap;
 use std::net::IpAddr;
@@ -20,7 +21,7 @@ use crate::raft::{LeaderFigures, RaftStatus};
 
 pub use proto::metric::{Metric, MetricKind};
 
-/// Recorded where it is measured, in the file layer.
+/// Recorded in the storage layer, where it is measured.
 const SYNC_SECONDS: Metric = Metric {
     name: storage::disk::METRIC_SYNC_SECONDS,
     kind: MetricKind::Histogram,
@@ -28,7 +29,7 @@ const SYNC_SECONDS: Metric = Metric {
 };
 
 proto::metric_names! {
-    /// All metrics of a coordinator, beside those that it has in common with agents.
+    /// All coordinator metrics, except those shared with agents.
     METRICS + SYNC_SECONDS;
     PROPOSALS Counter "strongroom_raft_proposals_total" "Commands handled by this node as leader, by command and result.";
     LEADER Gauge "strongroom_raft_is_leader" "1 if this node is the leader and has a quorum.";
@@ -88,7 +89,7 @@ proto::metric_names! {
     CONNECTIONS_REFUSED Counter "strongroom_connections_refused_total" "Connections that this node rejected because too many were open.";
 }
 
-/// Tells the recorder what the metrics mean. Call once, after it is installed.
+/// Registers the metrics' descriptions and units. Call it once, after installing the recorder.
 pub fn describe() {
     for metric in METRICS.iter().chain(COMMON) {
         let unit = if metric.name.contains("_seconds") {
@@ -123,24 +124,24 @@ pub(crate) fn proposal(command: &'static str, outcome: &Outcome) {
     }
 }
 
-/// A command that did not get as far as the log.
+/// Records a command that failed before reaching the log.
 pub(crate) fn not_proposed(command: &'static str, error: &proto::ApiError) {
     counter!(REJECTED, "reason" => error.code().as_str()).increment(1);
     tracing::info!(event = "not_proposed", command, code = error.code().as_str(), %error);
 }
 
-/// Log entries were applied.
+/// Records the time taken to apply a batch of log entries.
 pub(crate) fn applied(took: std::time::Duration) {
     histogram!(APPLY_SECONDS).record(took.as_secs_f64());
 }
 
-/// An election of this node.
+/// Records that this node started an election.
 pub(crate) fn election_started(term: u64) {
     counter!(ELECTIONS, "event" => "started").increment(1);
     tracing::info!(event = "election_started", term, "election started");
 }
 
-/// What this node knows as the leader; clocks in milliseconds after log time.
+/// Updates the leader-only metrics. `clock_offsets` are in milliseconds ahead of log time.
 pub(crate) fn leads(figures: &LeaderFigures, clock_offsets: &BTreeMap<NodeId, i64>) {
     gauge!(QUORUM_ACK_AGE).set(figures.quorum_ack_age.unwrap_or_default().as_secs_f64());
     for (node, entries) in &figures.lag {
@@ -153,7 +154,7 @@ pub(crate) fn leads(figures: &LeaderFigures, clock_offsets: &BTreeMap<NodeId, i6
     }
 }
 
-/// What only a leader knows is said by the next one.
+/// Resets the leader-only metrics, which the next leader reports.
 pub(crate) fn leads_no_more(nodes: impl Iterator<Item = NodeId>) {
     gauge!(QUORUM_ACK_AGE).set(0.0);
     for node in nodes {
@@ -162,7 +163,7 @@ pub(crate) fn leads_no_more(nodes: impl Iterator<Item = NodeId>) {
     }
 }
 
-/// Whether the leader reaches a majority has changed.
+/// Logs that the leader lost or regained its quorum.
 pub(crate) fn majority_lost(is_lost: bool) {
     if is_lost {
         tracing::warn!(
@@ -174,7 +175,8 @@ pub(crate) fn majority_lost(is_lost: bool) {
     }
 }
 
-/// `leads`: a majority answers this node as the leader.
+/// Updates the Raft status metrics. `leads` is `true` if a quorum acknowledges this node as the
+/// leader.
 pub(crate) fn raft_status(status: &RaftStatus, leads: bool, level: Level) {
     gauge!(LEVEL).set(f64::from(level.get()));
     gauge!(RAFT_SNAPSHOT_AGE).set(status.snapshot_age.unwrap_or_default().as_secs_f64());
@@ -184,14 +186,14 @@ pub(crate) fn raft_status(status: &RaftStatus, leads: bool, level: Level) {
     gauge!(APPLIED).set(as_f64(status.applied_index));
 }
 
-/// `ready`: as the leader sees them.
+/// Updates the voter metrics. `ready` is the number of voters that the leader considers ready.
 pub(crate) fn voters(has_leader: bool, voters: u64, ready: u64) {
     gauge!(HAS_LEADER).set(f64::from(has_leader));
     gauge!(VOTERS).set(as_f64(voters));
     gauge!(VOTERS_READY).set(as_f64(ready));
 }
 
-/// The ages of Raft as times, which grow old by themselves where nobody keeps them fresh.
+/// Exports the Raft ages as timestamps, which visibly go stale if they stop being updated.
 pub(crate) fn raft_times(now: LogTime, status: &RaftStatus, figures: &LeaderFigures) {
     let at = |age: std::time::Duration| seconds(now) - age.as_secs_f64();
     gauge!(RAFT_SNAPSHOT_TIME).set(status.snapshot_age.map_or(0.0, at));
@@ -209,7 +211,7 @@ pub(crate) fn leader_changed(leader: Option<NodeId>, term: u64, is_this: bool) {
     tracing::info!(event = "leader_changed", leader, term, "leader changed");
 }
 
-/// A coordinator does not answer the leader any more.
+/// Logs that a coordinator stopped responding to the leader.
 pub(crate) fn coordinator_gone(node: NodeId, member: &Member, reason: &str) {
     tracing::warn!(
         event = "coordinator_gone",
@@ -247,7 +249,8 @@ pub(crate) fn upload_started(lease: LeaseId, bundle: BundleId, bytes: u64, offse
     tracing::info!(event = "upload_started", %lease, %bundle, bytes, offset, "upload started");
 }
 
-/// The first piece of a bundle is here: from now on a stop of this node interrupts the upload.
+/// Logs that a bundle's first chunk has arrived. From here on, stopping this node interrupts the
+/// upload.
 pub(crate) fn upload_progress(lease: LeaseId, bundle: BundleId, bytes: u64) {
     tracing::info!(event = "upload_progress", %lease, %bundle, bytes, "upload in progress");
 }
@@ -283,7 +286,7 @@ pub(crate) fn bundle_stored(bundle: BundleId, bytes: u64, way: &'static str) {
 
 pub(crate) fn peer_copy_failed(bundle: BundleId, peer: NodeId, error: &proto::ApiError) {
     static FAILED: Seldom<NodeId> = Seldom::new();
-    // One that is down takes none of many.
+    // Throttled, because every copy to a peer that is down fails.
     let Some(times) = FAILED.due(peer) else { return };
     tracing::warn!(
         event = "peer_copy_failed", %bundle, peer = peer.get(), code = error.code().as_str(), times,
@@ -299,10 +302,10 @@ pub(crate) fn point_committed(cluster: ClusterId, sequence: Sequence, added_byte
     );
 }
 
-/// What is so of a cluster; no numbers once it is gone.
+/// Updates a cluster's metrics. They become NaN after the cluster is deleted.
 pub(crate) fn cluster(name: &str, figures: Option<&ClusterFigures>) {
     let number = |of: &dyn Fn(&ClusterFigures) -> f64| figures.map_or(f64::NAN, of);
-    // Scrapers give targets a label `cluster` of their own, which takes the place of ours.
+    // Scrapers often add their own `cluster` label to targets, which overrides ours.
     let member = || ("member_cluster", name.to_owned());
     let newest = number(&|figures| seconds(figures.proved.unwrap_or(figures.registered)));
     gauge!(NEWEST_POINT, &[("cluster", name.to_owned()), member()]).set(newest);
@@ -337,7 +340,7 @@ pub(crate) fn findings_standing(which: &Standing, count: u64) {
     gauge!(FINDINGS_STANDING, &labels).set(as_f64(count));
 }
 
-/// When this coordinator's own certificate ends, and that by which it certifies.
+/// Updates the expiry times of this coordinator's certificate and of its issuing CA.
 pub(crate) fn certificates(own: LogTime, authority: Option<LogTime>) {
     gauge!(CERTIFICATE_EXPIRY.name, "party" => "coordinator").set(seconds(own));
     if let Some(ends) = authority {
@@ -463,7 +466,7 @@ pub(crate) fn request(method: &'static str, code: &'static str, seconds: f64) {
     histogram!(REQUEST_SECONDS, "method" => method).record(seconds);
 }
 
-/// An entry of the audit log, on the leader.
+/// Counts an audit event on the leader.
 pub(crate) fn audited(is_refused: bool) {
     let outcome = if is_refused { "refused" } else { "accepted" };
     counter!(AUDIT_ENTRIES, "outcome" => outcome).increment(1);
@@ -477,12 +480,12 @@ pub(crate) fn audit_segment(result: &'static str) {
     counter!(AUDIT_SEGMENTS, "result" => result).increment(1);
 }
 
-/// Somebody was refused before it was known who that is.
+/// Counts a request that was rejected before authentication.
 pub(crate) fn unauthenticated() {
     counter!(UNAUTHENTICATED).increment(1);
 }
 
-/// Somebody had too many connections open.
+/// Records a connection that was rejected because too many were open.
 pub(crate) fn connection_refused(address: Option<IpAddr>) {
     static REFUSED: Seldom = Seldom::new();
     counter!(CONNECTIONS_REFUSED).increment(1);
@@ -497,7 +500,7 @@ pub(crate) fn connection_refused(address: Option<IpAddr>) {
     }
 }
 
-/// More kinds of refusals at one time than are counted for the audit log.
+/// Logs a denied request that was not audited because too many distinct denials were pending.
 pub(crate) fn audit_refusal_not_counted(sender: &Sender, act: &str, code: Code) {
     tracing::warn!(
         event = "audit_refusal_not_counted",
@@ -509,10 +512,10 @@ pub(crate) fn audit_refusal_not_counted(sender: &Sender, act: &str, code: Code) 
     );
 }
 
-/// Installs the recorder and serves `/metrics` on this address.
+/// Installs the recorder and serves `/metrics` on `address`.
 ///
 /// # Errors
-/// When the address is taken or there is a recorder already.
+/// Fails if the address is in use or a recorder is already installed.
 pub(crate) fn install(
     address: std::net::SocketAddr,
 ) -> Result<(), metrics_exporter_prometheus::BuildError> {
@@ -524,7 +527,7 @@ pub(crate) fn install(
     describe();
     let version = env!("CARGO_PKG_VERSION");
     gauge!(BUILD_INFO.name, "program" => "coordinator", "version" => version).set(1.0);
-    // There from the first look on, so that a rate over them begins at the first rejection.
+    // Initialize the series to zero, so that `rate()` includes their first increment.
     counter!(REJECTED, "reason" => proto_types::Code::Unavailable.as_str()).increment(0);
     counter!(CONNECTIONS_REFUSED).increment(0);
     for name in [POINTS, POINTS_REMOVED, UPLOAD_BYTES, READ_BYTES, LEADER_CHANGES] {

@@ -1,7 +1,8 @@
-//! Who may start. A node that was removed from the fleet must not come back under its old id. And a
-//! coordinator whose data directory is empty although the fleet has seen it before must not vote
-//! again under its old id: with its log and vote it lost what it had promised, and two such nodes
-//! together could overwrite the history of the third. Here it asks the others before it starts.
+//! Checks with the other coordinators whether this node may start and keep running.
+//!
+//! A node that was removed from the fleet must not return under its old ID. A known node whose data
+//! directory is empty must not vote under its old ID either: it has lost its log and its vote, and
+//! two such nodes together could overwrite the history of the third.
 
 use std::time::Duration;
 
@@ -13,15 +14,16 @@ use crate::peers::Peers;
 use crate::raft::RaftNode;
 use crate::roll_call::levels::Levels;
 
-/// Who does not answer in this time is taken for not started yet.
+/// A peer that does not respond within this time is assumed not to have started yet.
 const PATIENCE: Duration = Duration::from_secs(2);
-/// Within it one is asked so often: a busy one may be too slow for the short deadline of a connection.
+/// Number of attempts per peer within the timeout. A busy peer may miss the short connection
+/// deadline.
 const TRIES: usize = 3;
 
-/// Between two questions of a node that runs.
+/// Interval between checks while the node is running.
 const ASK_EVERY: Duration = Duration::from_secs(30);
 
-/// Asks every other coordinator that this node knows of; those that answer.
+/// Requests the status of every other known coordinator and returns the responses received.
 pub(crate) async fn ask(peers: &Peers) -> Vec<(NodeId, v1::GetNodeStatusResponse)> {
     let asked = peers.all_ever().map(|(node, mut peer)| async move {
         let call = async {
@@ -38,12 +40,12 @@ pub(crate) async fn ask(peers: &Peers) -> Vec<(NodeId, v1::GetNodeStatusResponse
     futures::future::join_all(asked).await.into_iter().flatten().collect()
 }
 
-/// Ends when another coordinator says that this node was removed, or that the fleet is above what
-/// this program can do. Asked from time to time: nobody tells a removed node anything any more, and
-/// it still believes in the leader it last had.
+/// Returns when another coordinator reports that this node was removed, or that the fleet's feature
+/// level is too high for this version. It polls, because a removed node receives no more messages
+/// and still trusts its last leader.
 ///
-/// The first time before this node stands for any election: coordinators that were lost, and come
-/// back after another was recovered by force, must not first elect a leader of the old fleet.
+/// Elections are disabled until the first check. Otherwise, lost coordinators that return after a
+/// forced recovery could elect a leader of the old fleet.
 pub(crate) async fn until_out(
     this: NodeId,
     levels: Levels,
@@ -62,7 +64,7 @@ pub(crate) async fn until_out(
             return error;
         }
         raft.allow_elections();
-        // Sooner when somebody refuses a message of ours, but not for every one of them.
+        // Check sooner if a peer rejects one of this node's messages, but keep a minimum interval.
         tokio::time::sleep(PATIENCE / 4).await;
         if let Some(pause) = pauses.next() {
             let _ = tokio::time::timeout(pause, peers.refused()).await;
@@ -70,8 +72,9 @@ pub(crate) async fn until_out(
     }
 }
 
-/// Whether an answer puts this node out. One from before a forced recovery that this node went
-/// through does not count: it is the one who answers that is out.
+/// Returns `true` if the response shows that this node was removed. A response from before a forced
+/// recovery that this node took part in is ignored, because the responder is the one that was
+/// removed.
 const fn is_out(answer: &v1::GetNodeStatusResponse, recoveries: u64) -> bool {
     answer.removed_caller && answer.recoveries >= recoveries
 }
@@ -90,9 +93,9 @@ fn check_levels(
     Ok(())
 }
 
-/// Refuses to start on an empty directory when the fleet is above what this program can do, or
-/// another coordinator says that this node was
-/// removed, or knows that it took part.
+/// Refuses to start with an empty data directory if the fleet's feature level is too high for this
+/// version, or if another coordinator reports that this node was removed or was already an active
+/// member.
 pub(crate) async fn refuse(this: NodeId, levels: Levels, peers: &Peers) -> Result<(), ApiError> {
     let answers = ask(peers).await;
     check_levels(levels, &answers)?;
@@ -112,14 +115,15 @@ pub(crate) async fn refuse(this: NodeId, levels: Levels, peers: &Peers) -> Resul
     }
 }
 
-/// Whether an answer says that this node kept something for the fleet before. With the bundles in a
-/// bucket nobody may know more of one of the first members than that it acknowledged log entries.
+/// Returns `true` if the response shows that this node has stored data for the fleet. When bundles
+/// are in a bucket, acknowledged log entries may be the only trace of an initial member.
 const fn took_part(answer: &v1::GetNodeStatusResponse) -> bool {
     answer.knows_caller || answer.caller_log_index > 0
 }
 
-/// Refuses to start on a directory that lacks what this node acknowledged to any leader: it was set back
-/// to an older state as a whole, which nothing in it tells. Before anything is acknowledged anew.
+/// Refuses to start if the data directory lacks entries that this node acknowledged to any leader.
+/// A rollback of the whole directory cannot be detected locally. This must run before the node
+/// acknowledges anything again.
 pub(crate) async fn refuse_set_back(
     this: NodeId,
     last: u64,
@@ -141,7 +145,7 @@ pub(crate) async fn refuse_set_back(
     ))
 }
 
-/// Why a removed node ends.
+/// Returns the error with which a removed node exits.
 pub(crate) fn removed(this: NodeId) -> ApiError {
     ApiError::new(
         Code::PermissionDenied,

@@ -1,3 +1,5 @@
+//! Fuzz target for the policy file parser.
+
 #![no_main]
 
 libfuzzer_sys::fuzz_target!(|bytes: &[u8]| parsers::policy_file(bytes));

@@ -1,14 +1,14 @@
-//! What the linked sources know of `cli::error`.
+//! Minimal stand-in for `cli::error`, used by the symlinked CLI sources.
 
 use std::fmt;
 
 use proto_types::Code;
 
-/// An error with its code.
+/// An error code and message.
 #[derive(Debug)]
 pub struct CliError(Code, String);
 
-/// Of a verb.
+/// The result of a CLI command.
 pub type Result<T> = std::result::Result<T, CliError>;
 
 impl CliError {

@@ -1,5 +1,7 @@
-//! One coordinator in this process, with a fleet of its own; each input is a call to one of its methods. It speaks
-//! TLS over loopback, as everybody does: what is tried are the checks behind the doors.
+//! Fuzzes the gRPC API of an in-process, single-node coordinator.
+//!
+//! Each input is one method call. It uses mTLS over loopback like a real client, so that the
+//! validation behind authentication is exercised.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, LazyLock};
@@ -23,9 +25,10 @@ use tonic::transport::Channel;
 use crate::pki::Pki;
 use crate::raw_codec::Raw;
 
-/// Streams that have nothing to say are left after this.
+/// Time to wait for the first response before abandoning a call.
 const PATIENCE: Duration = Duration::from_millis(50);
-/// By these an admin ends the fleet, or has it wait for a node that never comes.
+/// Admin methods that are not fuzzed, because they can stop the fleet or make it wait for a node
+/// that never joins.
 const LEFT_OUT: [&str; 8] = [
     "AddNode",
     "PromoteNode",
@@ -45,7 +48,8 @@ struct Fleet {
 
 static FLEET: LazyLock<Fleet> = LazyLock::new(Fleet::start);
 
-/// The first byte says who calls, the second what; the rest is the message.
+/// Makes one call. The first byte selects the caller, the second selects the method, and the rest
+/// is the message.
 pub fn call(bytes: &[u8]) {
     let [who, what, message @ ..] = bytes else { return };
     let fleet = &*FLEET;
@@ -60,7 +64,8 @@ pub fn call(bytes: &[u8]) {
             client.server_streaming(request, path, Raw).await?.into_inner().message().await
         });
         if let Ok(Err(status)) = answer.await {
-            // The library's word for bytes that are no message: they do not reach us.
+            // tonic returns this error for an undecodable message, before it reaches the
+            // coordinator's code.
             let is_no_message = status.message().starts_with("failed to decode Protobuf message");
             let error = proto::ApiError::from(status);
             assert!(is_no_message || error.code() != proto_types::Code::Internal, "{error}");
@@ -86,7 +91,7 @@ impl Fleet {
             .expect("a runtime");
         let run = coordinator::run(config, Env::system(), CancellationToken::new());
         runtime.spawn(async {
-            // Nobody asks it to end.
+            // Shutdown is never requested, so any exit is a failure.
             panic!("the coordinator ended: {:?}", run.await);
         });
         let admin = Party::Operator { name: "admin".to_owned(), role: Role::Admin };
@@ -112,7 +117,8 @@ impl Fleet {
     }
 }
 
-/// In memory where there is such a place: syncing is not what is tried here.
+/// Returns the directory for temporary files. It is in memory if possible, because fsync is not
+/// under test.
 pub(crate) fn place() -> PathBuf {
     let memory = Path::new("/dev/shm");
     if memory.is_dir() { memory.to_owned() } else { std::env::temp_dir() }

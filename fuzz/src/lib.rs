@@ -1,9 +1,13 @@
-//! One function for each fuzz target. None may panic or take memory without end, and what is accepted
-//! must be what a writer writes. Tokens belong to the command line, and certificates to the tests' harness: those
-//! sources are linked here, as they are. The workspace compiles this file too, as tests (`tests/Cargo.toml`): what is
-//! called here is there, and each parser gets a little of what the fuzz targets give it.
+//! The functions behind the fuzz targets, one per target.
+//!
+//! No parser may panic or use unbounded memory, and accepted input must match the writer's output.
+//! The token code from the CLI and the certificate code from the test harness are symlinked here
+//! unchanged.
+//!
+//! The workspace also compiles this file as tests (`tests/Cargo.toml`). That checks that the
+//! functions called here exist, and runs a short fuzzing pass over each parser.
 
-// Of the linked sources not everything is used here.
+// Parts of the symlinked sources are unused here.
 #![allow(dead_code, unreachable_pub, unused_imports)]
 
 use std::io::Write;
@@ -21,25 +25,25 @@ mod join_token;
 mod pki;
 mod raw_codec;
 
-/// A bundle of whatever kind, with its clear header; opened with keys as far as that goes.
+/// Parses a bundle of any kind and its plaintext header, and tries to decrypt it.
 #[cfg(not(test))] // the tests of `bundle` do it
 pub fn bundle_file(bytes: &[u8]) {
     bundle::fuzz::file(bytes);
 }
 
-/// What is behind the seals, which only who holds a key could forge: keyring and manifest.
+/// Parses a decrypted keyring and manifest, which only a key holder could forge.
 #[cfg(not(test))] // the tests of `bundle` do it
 pub fn plaintext(bytes: &[u8]) {
     bundle::fuzz::plaintext(bytes);
 }
 
-/// Key files, shares, `recovery.pub` and the sealed authority.
+/// Parses key files, shares, `recovery.pub` and the encrypted CA key.
 #[cfg(not(test))] // the tests of `bundle` do it
 pub fn key_text(bytes: &[u8]) {
     bundle::fuzz::key_text(bytes);
 }
 
-/// Tokens as people paste them.
+/// Parses enrollment and join tokens as users paste them.
 pub fn token(bytes: &[u8]) {
     let Ok(text) = std::str::from_utf8(bytes) else { return };
     if let Ok(token) = enrol_token::EnrolToken::from_text(text) {
@@ -50,12 +54,12 @@ pub fn token(bytes: &[u8]) {
     }
 }
 
-/// A file that `snapshot save` could have written.
+/// Parses a file in the format of `snapshot save`.
 pub fn snapshot_file(bytes: &[u8]) {
     let _ = snapshot_file::inspect(bytes);
 }
 
-/// A file that `backup export` could have written, verified as before a restore.
+/// Parses a file in the format of `backup export` and verifies it as a restore would.
 pub fn export_file(bytes: &[u8]) {
     static RUNTIME: LazyLock<tokio::runtime::Runtime> =
         LazyLock::new(|| tokio::runtime::Builder::new_current_thread().build().expect("a runtime"));
@@ -64,7 +68,8 @@ pub fn export_file(bytes: &[u8]) {
     let _ = RUNTIME.block_on(ExportPointStore::open(file.path(), &Env::system()));
 }
 
-/// A snapshot of Vault or Consul. What is taken for one gives pieces that are one again.
+/// Parses a Vault or Consul snapshot. An accepted snapshot's chunks must reassemble into an
+/// equivalent one.
 pub fn archive_file(bytes: &[u8]) {
     let check = |bytes: Vec<u8>| agent_archive::Snapshot::check(std::sync::Arc::new(bytes));
     let Ok(snapshot) = check(bytes.to_vec()) else { return };
@@ -75,12 +80,13 @@ pub fn archive_file(bytes: &[u8]) {
     assert_eq!(again.expect("whole").records, snapshot.records);
 }
 
-/// A file that somebody gives as Vault's unseal keys.
+/// Parses a file of Vault unseal keys.
 pub fn unseal_keys(bytes: &[u8]) {
     let _ = agent_archive::vault::Keys::default().add_file("keys", bytes);
 }
 
-/// An export of NeuVector in any form, or its store Secret. What is read is written so that it reads the same.
+/// Parses a NeuVector export in any format, or its store Secret. An accepted export must
+/// round-trip.
 pub fn neuvector_file(bytes: &[u8]) {
     use agent_neuvector::{Export, Opener, Part, StoreSecret, Verdict, about, in_order};
     let _ = StoreSecret::read(bytes);
@@ -95,7 +101,7 @@ pub fn neuvector_file(bytes: &[u8]) {
     let _ = part.reduced(&part.pieces.iter().collect::<Vec<_>>(), &live);
 }
 
-/// A policy file. What is read is what the fleet takes.
+/// Parses a policy file. Accepted policies must also be valid for the state machine.
 pub fn policy_file(bytes: &[u8]) {
     let Some(text) = proto_types::file_text(bytes) else { return };
     if let Ok(file) = coordinator::policy_file::PolicyFile::parse("fleet.yaml", &text) {
@@ -103,12 +109,12 @@ pub fn policy_file(bytes: &[u8]) {
     }
 }
 
-/// A call to a coordinator that runs.
+/// Sends a gRPC call to a running coordinator.
 pub fn grpc_message(bytes: &[u8]) {
     grpc::call(bytes);
 }
 
-/// Log entries, their outcomes, states, and entries of the audit log.
+/// Decodes log entries, outcomes, states and audit entries.
 pub fn state_codec(bytes: &[u8]) {
     if let Ok(request) = codec::decode_request(bytes) {
         assert_eq!(codec::encode_request(&request), bytes);
@@ -121,7 +127,7 @@ pub fn state_codec(bytes: &[u8]) {
     if let Ok(state) = codec::read_state(&mut rest) {
         let mut written = Vec::new();
         codec::write_state(&state, &mut written).expect("into memory");
-        // Rows may stand in another order than they are written in.
+        // Compare only lengths, because the input may order its rows differently from the writer.
         assert_eq!(written.len(), bytes.len() - rest.len());
     }
 }
@@ -140,7 +146,8 @@ mod tests {
         paths.iter().map(|path| std::fs::read(path).expect("a file")).collect()
     }
 
-    /// As they are, and with bytes changed, cut off and doubled by a seed.
+    /// Runs `parser` on each input and on seeded mutations that change, truncate or duplicate
+    /// bytes.
     fn give(parser: fn(&[u8]), inputs: &[Vec<u8>]) {
         let mut random = fastrand::Rng::with_seed(20_261_224);
         for input in inputs {

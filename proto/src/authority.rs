@@ -1,7 +1,8 @@
-//! The fleet's certificates: a root, whose key is nowhere but sealed to the recovery key; an
-//! intermediate, which coordinators hold and with which they certify whoever joins; and a
-//! certificate per party. Identities are DNS names (`crate::identity`), and both authorities may
-//! name nobody else.
+//! The fleet's X.509 certificate authority (CA).
+//!
+//! The root's private key is stored only encrypted to the recovery key. The coordinators hold an
+//! intermediate CA, with which they issue one certificate per principal. Identities are DNS names
+//! (`crate::identity`), and name constraints limit both CAs to those names.
 
 use std::time::Duration;
 
@@ -25,42 +26,44 @@ mod link;
 
 pub(crate) use link::is_link;
 
-/// Before the generation, in the subject of a certificate.
+/// Prefix of the generation number in a certificate's subject.
 const GENERATION: &str = "generation ";
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
 const YEAR_MS: u64 = 365 * DAY_MS + DAY_MS / 4;
-/// How long a root is valid: nobody can sign a new one in its place but by founding anew.
+/// Validity period of a root certificate.
 const ROOT_MS: u64 = 20 * YEAR_MS;
-/// How long an intermediate is valid; nothing it certifies is longer.
+/// Validity period of an intermediate CA. No certificate that it issues outlives it.
 const INTERMEDIATE_MS: u64 = 5 * YEAR_MS;
-/// When people are told that the intermediate ends: a year ahead.
+/// How long before the intermediate CA expires that users are warned.
 pub const NOTICE_MS: u64 = YEAR_MS;
 
-/// What a certificate says besides who it is of.
+/// The generation and lifetime of a certificate to issue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Term {
-    /// Which of the party's enrolments it belongs to; 0 of what came with the fleet's first files.
+    /// The principal's enrollment that the certificate belongs to. It is 0 for certificates created
+    /// with the fleet's initial files.
     pub generation: u32,
-    /// How long it is valid, in milliseconds; never longer than the intermediate.
+    /// Lifetime in milliseconds. It is capped at the intermediate's expiry.
     pub life_ms: u64,
 }
 
 impl Term {
-    /// Of a party's first certificate, made where the authority itself is, by default.
+    /// Returns the defaults for a principal's first certificate, issued directly by the CA.
     #[must_use]
     pub const fn first(party: &Party) -> Self {
         Self { generation: 0, life_ms: default_life_ms(party) }
     }
 
-    /// Of the fleet's first admin, whom the fleet enrols itself: so it is of his first enrolment.
+    /// Returns the terms for the fleet's first admin. The fleet enrolls this admin itself, so the
+    /// generation is 1.
     #[must_use]
     pub const fn founding(party: &Party) -> Self {
         Self { generation: 1, ..Self::first(party) }
     }
 }
 
-/// How long certificates are valid where nobody says otherwise. A coordinator's is the longest: a
-/// fleet that stands still for a season comes back by itself.
+/// Returns the default certificate lifetime. Coordinators get the longest, so that a fleet that was
+/// shut down for months can restart without intervention.
 #[must_use]
 pub const fn default_life_ms(party: &Party) -> u64 {
     match party {
@@ -69,24 +72,21 @@ pub const fn default_life_ms(party: &Party) -> u64 {
     }
 }
 
-/// When a certificate was made and ends, and its generation.
+/// A certificate's issue time, expiry, generation and issuing CA.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Facts {
     /// See [`Term`].
     pub generation: u32,
-    /// Number of the authority that certified it; 0: of the first one, or one of somebody else's.
+    /// Number of the issuing CA. It is 0 for the fleet's first CA and for an external CA.
     pub authority: u32,
-    /// When it was made, to the second.
+    /// Issue time, with a resolution of one second.
     pub made: LogTime,
-    /// When it ends, to the second.
+    /// Expiry time, with a resolution of one second.
     pub ends: LogTime,
 }
 
 impl Facts {
-    /// Reads them out of a certificate (DER).
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED` when it is damaged.
+    /// Parses a DER certificate. Fails with `UNAUTHENTICATED` if it is malformed.
     pub fn of(der: &[u8]) -> Result<Self, ApiError> {
         let parsed = parse(der)?;
         let unit = parsed.subject().iter_organizational_unit().next();
@@ -108,20 +108,20 @@ impl Facts {
         })
     }
 
-    /// When two thirds of its life are over.
+    /// Returns the renewal time, at two thirds of the lifetime.
     #[must_use]
     pub fn renews(&self) -> LogTime {
         self.made.plus_millis(self.ends.millis_since(self.made) / 3 * 2)
     }
 }
 
-/// SHA-256 of a certificate: what tokens pin.
+/// Returns a certificate's SHA-256 digest, which tokens pin.
 #[must_use]
 pub fn certificate_digest(der: &[u8]) -> [u8; 32] {
     Sha256::digest(der)
 }
 
-/// PEM text of a certificate.
+/// Encodes a DER certificate as PEM.
 #[must_use]
 pub fn certificate_pem(der: &[u8]) -> String {
     pem::encode_config(
@@ -130,10 +130,8 @@ pub fn certificate_pem(der: &[u8]) -> String {
     )
 }
 
-/// All certificates of a PEM text, as DER.
-///
-/// # Errors
-/// `UNAUTHENTICATED` when there is none, or one is damaged.
+/// Parses all certificates in a PEM file. Fails with `UNAUTHENTICATED` if there are none or one is
+/// malformed.
 pub fn certificates_of(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ApiError> {
     let all = CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>();
     match all {
@@ -143,70 +141,56 @@ pub fn certificates_of(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, ApiEr
     }
 }
 
-/// The private key of a party, an intermediate or a root, with its public half.
+/// The key pair of a principal, an intermediate CA or a root CA.
 pub struct PrivateKey(Zeroizing<KeyPair>);
 
 impl PrivateKey {
-    /// Draws one, for ECDSA on P-256.
-    ///
-    /// # Errors
-    /// When the system gives no randomness.
+    /// Generates an ECDSA P-256 key.
     pub fn generate() -> Result<Self, ApiError> {
         KeyPair::generate().map(|key| Self(Zeroizing::new(key))).map_err(|error| failed(&error))
     }
 
-    /// Reads one from PEM text.
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED` when it is none.
+    /// Parses a PEM key. Fails with `UNAUTHENTICATED` if it is invalid.
     pub fn from_pem(pem: &str) -> Result<Self, ApiError> {
         let key = KeyPair::from_pem(pem);
         key.map(|key| Self(Zeroizing::new(key))).map_err(|error| unusable(&error.to_string()))
     }
 
-    /// Reads one from a PKCS#8 document.
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED` when it is none.
+    /// Parses a PKCS#8 key. Fails with `UNAUTHENTICATED` if it is invalid.
     pub fn from_der(der: &[u8]) -> Result<Self, ApiError> {
         let key = KeyPair::try_from(&PrivatePkcs8KeyDer::from(der));
         key.map(|key| Self(Zeroizing::new(key))).map_err(|error| unusable(&error.to_string()))
     }
 
-    /// PEM text, for a file that only its owner may read.
+    /// Encodes the key as PEM. Store it only in a file that is readable by its owner alone.
     #[must_use]
     pub fn to_pem(&self) -> Zeroizing<String> {
         Zeroizing::new(self.0.serialize_pem())
     }
 
-    /// PKCS#8, to be sealed.
+    /// Returns the key as PKCS#8, for encryption.
     #[must_use]
     pub fn as_der(&self) -> &[u8] {
         self.0.serialized_der()
     }
 
-    /// A request for a certificate of this key (PKCS#10, DER). It asks for no name: whoever signs
-    /// it says who this is.
-    ///
-    /// # Errors
-    /// When it cannot be signed.
+    /// Creates a certificate signing request (PKCS#10, DER) for this key. It requests no name,
+    /// because the issuer assigns the identity.
     pub fn request(&self) -> Result<Vec<u8>, ApiError> {
         let request = CertificateParams::default().serialize_request(&*self.0);
         request.map(|request| request.der().to_vec()).map_err(|error| failed(&error))
     }
 }
 
-/// The fleet's root. It exists in memory for as long as an intermediate is signed.
+/// The fleet's root CA with its private key. It is held in memory only while an intermediate is
+/// signed.
 pub struct Root {
     key: PrivateKey,
     certificate: Vec<u8>,
 }
 
 impl Root {
-    /// Draws the root of a fleet's authority of this number, 0 of a new fleet.
-    ///
-    /// # Errors
-    /// When it cannot be signed.
+    /// Generates the root for the fleet's CA with this number, which is 0 for a new fleet.
     pub fn create(
         fleet: FleetId,
         number: u32,
@@ -221,10 +205,8 @@ impl Root {
         Ok(Self { key, certificate: certificate.der().to_vec() })
     }
 
-    /// The root of this certificate (DER), its private key (PKCS#8) opened by the recovery key.
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED` when the key is not the certificate's.
+    /// Loads a root from its certificate (DER) and its private key (PKCS#8), as decrypted with the
+    /// recovery key. Fails with `UNAUTHENTICATED` if they do not match.
     pub fn reopen(certificate: &[u8], key: &[u8]) -> Result<Self, ApiError> {
         let key = PrivateKey::from_der(key)?;
         if !is_key_of(&key, certificate)? {
@@ -233,23 +215,19 @@ impl Root {
         Ok(Self { key, certificate: certificate.to_vec() })
     }
 
-    /// Its certificate (DER), which everybody trusts.
+    /// Returns the root certificate (DER), which all principals trust.
     #[must_use]
     pub fn certificate(&self) -> &[u8] {
         &self.certificate
     }
 
-    /// Its private key, to be sealed to the recovery key and to nothing else.
+    /// Returns the private key. It must be encrypted only to the recovery key.
     #[must_use]
     pub const fn key(&self) -> &PrivateKey {
         &self.key
     }
 
-    /// Signs a new intermediate, for coordinators to hold, of the authority of this number.
-    ///
-    ///
-    /// # Errors
-    /// When it cannot be signed.
+    /// Issues a new intermediate for the coordinators, as part of the CA with this number.
     pub fn intermediate(
         &self,
         fleet: FleetId,
@@ -271,9 +249,9 @@ impl Root {
     }
 }
 
-/// What coordinators certify with.
+/// The intermediate CA with which coordinators issue certificates.
 pub struct Intermediate {
-    /// PEM text of its certificate and the root's.
+    /// Its certificate followed by the root's, as PEM.
     chain: String,
     root: Vec<u8>,
     key: PrivateKey,
@@ -282,19 +260,17 @@ pub struct Intermediate {
     number: u32,
 }
 
-/// A certificate that was signed, with those above it up to the root, as PEM text.
+/// An issued certificate and its chain up to the root.
 pub struct Certified {
-    /// The party's own first.
+    /// The chain as PEM, starting with the principal's certificate.
     pub chain: String,
-    /// SHA-256 of the public key it certifies.
+    /// SHA-256 of the certified public key.
     pub key: [u8; 32],
 }
 
 impl Intermediate {
-    /// Reads it from PEM text: its certificate and after it the root's, and its key.
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED` when they do not belong together.
+    /// Loads the CA from its PEM chain (its certificate, then the root's) and its key. Fails with
+    /// `UNAUTHENTICATED` if they do not match.
     pub fn from_pem(chain: &[u8], key: &str) -> Result<Self, ApiError> {
         let chain = std::str::from_utf8(chain).map_err(|_| unusable("it is not in PEM format"))?;
         Self::new(chain.to_owned(), PrivateKey::from_pem(key)?)
@@ -317,40 +293,37 @@ impl Intermediate {
         Ok(Self { chain, root, key, certificate, ends, number })
     }
 
-    /// Number of the authority it belongs to; 0: the fleet's first.
+    /// Returns the CA number, which is 0 for the fleet's first CA.
     #[must_use]
     pub const fn number(&self) -> u32 {
         self.number
     }
 
-    /// PEM text of its certificate and the root's, for the file beside its key.
+    /// Returns its certificate and the root's as PEM, for the file next to its key.
     #[must_use]
     pub fn chain(&self) -> &str {
         &self.chain
     }
 
-    /// Its private key, for coordinators only.
+    /// Returns the private key. Only coordinators may hold it.
     #[must_use]
     pub const fn key(&self) -> &PrivateKey {
         &self.key
     }
 
-    /// The root's certificate (DER).
+    /// Returns the root certificate (DER).
     #[must_use]
     pub fn root(&self) -> &[u8] {
         &self.root
     }
 
-    /// When it ends, and with it all that it certified.
+    /// Returns the expiry time, which also limits all certificates that it issued.
     #[must_use]
     pub const fn ends(&self) -> LogTime {
         self.ends
     }
 
-    /// Certifies a party whose key is at hand.
-    ///
-    /// # Errors
-    /// When it cannot be signed.
+    /// Issues a certificate for a locally available key.
     pub fn certify(
         &self,
         identity: &Identity,
@@ -362,11 +335,11 @@ impl Intermediate {
         self.sign(identity, &*key.0, term, now, random)
     }
 
-    /// Certifies the key of a request (PKCS#10, DER), whose signature proves that the asker holds
-    /// it. What else the request asks for is not looked at.
+    /// Issues a certificate for the key in a certificate signing request (PKCS#10, DER). The
+    /// request's signature proves possession of the key, and its other fields are ignored.
     ///
     /// # Errors
-    /// `INVALID_ARGUMENT` when it is none; otherwise when it cannot be signed.
+    /// Fails with `INVALID_ARGUMENT` if the request is invalid.
     pub fn certify_request(
         &self,
         identity: &Identity,
@@ -410,10 +383,10 @@ impl Intermediate {
     }
 }
 
-/// SHA-256 of the public key that a request (PKCS#10, DER) is for.
+/// Returns the SHA-256 of the public key in a certificate signing request (PKCS#10, DER).
 ///
 /// # Errors
-/// `INVALID_ARGUMENT` when it is none, or is not signed by that key.
+/// Fails with `INVALID_ARGUMENT` if the request is malformed or not signed by that key.
 pub fn requested_key(request: &[u8]) -> Result<[u8; 32], ApiError> {
     Ok(Sha256::digest(read_request(request)?.public_key.subject_public_key_info()))
 }
@@ -443,12 +416,12 @@ fn authority_params(name: &str, below: u8, may_name: &str) -> CertificateParams 
 
 fn set_validity(params: &mut CertificateParams, now: LogTime, end: LogTime, random: &dyn Random) {
     let at = |time: u64| date_time_ymd(1970, 1, 1) + Duration::from_secs(time / 1000);
-    // A day back, for clocks that differ.
+    // Backdate by one day to tolerate clock skew.
     params.not_before = at(now.as_millis().saturating_sub(DAY_MS));
     params.not_after = at(end.as_millis());
     let mut serial = [0; 16];
     random.fill(&mut serial);
-    // Positive, and never shortened.
+    // Keep the serial number positive and at its full length.
     serial[0] = serial[0] & 0x7f | 0x40;
     params.serial_number = Some(SerialNumber::from_slice(&serial));
 }
@@ -463,10 +436,8 @@ fn not_after(der: &[u8]) -> Result<LogTime, ApiError> {
     Ok(LogTime::from_millis(u64::try_from(seconds).unwrap_or(0).saturating_mul(1000)))
 }
 
-/// Whether a certificate (DER) is of this key.
-///
-/// # Errors
-/// `UNAUTHENTICATED` when it is damaged.
+/// Returns `true` if the certificate (DER) belongs to this key. Fails with `UNAUTHENTICATED` if it
+/// is malformed.
 pub fn is_key_of(key: &PrivateKey, certificate: &[u8]) -> Result<bool, ApiError> {
     let certified = parse(certificate)?;
     Ok(certified.public_key().raw == key.0.subject_public_key_info())

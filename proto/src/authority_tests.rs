@@ -1,3 +1,5 @@
+//! Tests for issuing, reloading and verifying the fleet's certificates.
+
 use proto_types::env::SystemRandom;
 use proto_types::{ClusterId, NodeId};
 use rustls::client::danger::ServerCertVerifier;
@@ -13,7 +15,7 @@ const FLEET: FleetId = FleetId::from_bytes([7; 16]);
 const NOW: LogTime = LogTime::from_millis(1_795_219_200_000);
 const NODE: Identity = Identity { fleet: FLEET, party: Party::Coordinator(NodeId::new(4)) };
 
-/// As long as the intermediate.
+/// Terms with the same expiry as the intermediate.
 const LONG: Term = Term { generation: 0, life_ms: u64::MAX };
 
 fn fleet() -> (Root, Intermediate) {
@@ -41,7 +43,7 @@ fn authority_certifies_parties_of_its_fleet_and_nobody_else() {
     assert_eq!(chain.len(), 3, "up to the root, which a joining node looks for");
     assert_eq!(Identity::from_certificate(&chain[0]).unwrap(), NODE);
     assert!(is_trusted(&root, &certified.chain, NOW));
-    // As long as the intermediate, which is five years, and the root twenty.
+    // The certificate expires with the intermediate after five years. The root is valid for twenty.
     assert!(is_trusted(&root, &certified.chain, NOW.plus_millis(5 * YEAR_MS - DAY_MS)));
     assert!(!is_trusted(&root, &certified.chain, NOW.plus_millis(5 * YEAR_MS + DAY_MS)));
     assert_eq!(intermediate.ends().millis_since(NOW), 5 * YEAR_MS);
@@ -50,7 +52,7 @@ fn authority_certifies_parties_of_its_fleet_and_nobody_else() {
     let last = root.intermediate(FLEET, 0, late, &SystemRandom).unwrap();
     assert_eq!(last.ends(), not_after(root.certificate()).unwrap(), "not beyond the root");
 
-    // The name constraint: a stolen intermediate makes nobody of another fleet.
+    // The name constraint stops a stolen intermediate from issuing certificates for another fleet.
     let strange = Identity {
         fleet: FleetId::from_bytes([8; 16]),
         party: Party::Agent(ClusterId::from_bytes([1; 16])),
@@ -97,11 +99,11 @@ fn authority_certifies_the_key_of_a_request_and_the_name_it_was_told() {
     assert_eq!(certified.key, requested_key(&request).unwrap());
     let leaf = certificates_of(certified.chain.as_bytes()).unwrap().remove(0);
     assert!(is_key_of(&key, &leaf).unwrap());
-    // Without the key nobody can ask for a certificate of it.
+    // A request cannot be forged without the private key.
     for at in 0..request.len() {
         let mut forged = request.clone();
         forged[at] ^= 1;
-        // A bit that means nothing may differ; what is asked for may not.
+        // Flipping an insignificant bit may succeed, but must not change the requested key.
         let found = requested_key(&forged).ok();
         assert!(found.is_none_or(|found| found == certified.key), "byte {at}");
     }
@@ -128,7 +130,7 @@ fn pinned_root_is_the_only_one_trusted() {
     assert!(!accepts(&good[..2]), "the root must be shown");
     let bad = chain_of(&false_intermediate, &NODE);
     assert!(!accepts(&bad));
-    // The right root beside a chain that is not below it.
+    // The correct root, appended to a chain that it did not issue.
     assert!(!accepts(&[bad[0].clone(), bad[1].clone(), good[2].clone()]));
     let agent = Party::Agent(ClusterId::from_bytes([1; 16]));
     let agent = chain_of(&intermediate, &Identity { fleet: FLEET, party: agent });

@@ -1,5 +1,7 @@
-//! Channels to coordinators over the network that was handed in, with deadlines of our own: a
-//! connection that is accepted and then silent is the usual failure.
+//! gRPC channels to coordinators over the injected network, and to an agent's local socket.
+//!
+//! Coordinator channels set their own timeouts, because the most common failure is a connection
+//! that is accepted and then hangs.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,14 +18,14 @@ use crate::error::ApiError;
 use crate::tls::ClientTls;
 use proto_types::Code;
 
-/// Deadlines of a channel.
+/// Connection and keepalive timeouts for a channel.
 #[derive(Debug, Clone, Copy)]
 pub struct Deadlines {
-    /// For TCP and TLS together.
+    /// Timeout for the TCP and TLS handshakes together.
     pub connect: Duration,
-    /// How often a silent connection is asked for a sign of life.
+    /// Interval between keepalive pings.
     pub keep_alive_interval: Duration,
-    /// How long it may take to give one.
+    /// Timeout for the response to a keepalive ping.
     pub keep_alive_timeout: Duration,
 }
 
@@ -37,7 +39,7 @@ impl Default for Deadlines {
     }
 }
 
-/// A channel that connects when first used, and again when it broke.
+/// Creates a channel that connects on first use and reconnects after a failure.
 #[must_use]
 pub fn lazy_channel(
     net: Arc<dyn Net>,
@@ -48,7 +50,7 @@ pub fn lazy_channel(
     channel_to_any(net, vec![address.to_owned()], tls, deadlines)
 }
 
-/// [`lazy_channel`] to the first of these addresses that answers.
+/// Like [`lazy_channel`], but connects to the first address that responds.
 #[must_use]
 pub fn channel_to_any(
     net: Arc<dyn Net>,
@@ -59,7 +61,7 @@ pub fn channel_to_any(
     let addresses: Arc<[String]> = addresses.into();
     let connector = service_fn(move |_: Uri| {
         let (net, addresses, tls) = (net.clone(), addresses.clone(), tls.clone());
-        // One that hangs leaves the others their share of the time.
+        // Split the timeout, so that an address that hangs leaves time for the others.
         let share = deadlines.connect / u32::try_from(addresses.len()).unwrap_or(1).max(1);
         async move {
             let mut last = std::io::Error::other("there is no address to connect to");
@@ -77,13 +79,14 @@ pub fn channel_to_any(
             Err(last)
         }
     });
-    // Address and TLS are the connector's business: tonic wraps nothing around an http URI.
+    // The connector handles the address and TLS. The `http` scheme stops tonic from adding its own
+    // TLS.
     Endpoint::from_static("http://coordinator")
         .connect_timeout(deadlines.connect)
         .http2_keep_alive_interval(deadlines.keep_alive_interval)
         .keep_alive_timeout(deadlines.keep_alive_timeout)
         .keep_alive_while_idle(true)
-        // One megabyte messages at full speed need more than HTTP/2's 64 KiB window.
+        // Sending 1 MB messages at full speed needs more than HTTP/2's default window of 64 KiB.
         .initial_stream_window_size(4 << 20)
         .initial_connection_window_size(8 << 20)
         .connect_with_connector_lazy(connector)
@@ -100,15 +103,16 @@ async fn connect(
     secured(connection, tls).await
 }
 
-/// The handshake, and the server's first word after it. With TLS 1.3 a client is done before the
-/// server has looked at its certificate: only what comes next, HTTP/2's settings or an alert,
-/// tells whether it was accepted. Waited for here, a refusal has its reason; later it would be
-/// a connection that broke.
+/// Performs the TLS handshake and waits for the server's first bytes.
+///
+/// With TLS 1.3, the client finishes the handshake before the server has checked its certificate.
+/// Only the next message, HTTP/2 settings or an alert, shows whether it was accepted. Waiting here
+/// preserves the reason for a rejection, which would otherwise appear as a broken connection.
 async fn secured(
     connection: Connection,
     tls: ClientTls,
 ) -> std::io::Result<BufReader<TlsStream<Connection>>> {
-    /// Holds the settings; larger reads go past the buffer.
+    /// Large enough for the HTTP/2 settings. Larger reads bypass the buffer.
     const FIRST_WORD_BYTES: usize = 256;
     let stream = TlsConnector::from(tls.config).connect(tls.server, connection).await?;
     let mut stream = BufReader::with_capacity(FIRST_WORD_BYTES, stream);
@@ -121,10 +125,7 @@ async fn secured(
     Ok(stream)
 }
 
-/// A channel to an agent's local socket.
-///
-/// # Errors
-/// `UNAVAILABLE` when nobody listens there.
+/// Connects to an agent's local socket. Fails with `UNAVAILABLE` if no agent is listening.
 pub async fn unix_channel(path: &std::path::Path) -> Result<Channel, ApiError> {
     let path = path.to_owned();
     let shown = path.display().to_string();

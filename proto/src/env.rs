@@ -1,5 +1,7 @@
-//! The environment of a running program that is handed in, so that a simulation can replace it:
-//! network, tasks and blocking work here, clock and randomness in `proto_types::env`.
+//! The injected runtime environment, which a simulation can replace.
+//!
+//! This module defines networking, tasks and blocking work. The clock and randomness are in
+//! `proto_types::env`.
 
 use std::future::Future;
 use std::io;
@@ -14,24 +16,24 @@ use tokio::net::TcpStream;
 
 use crate::seldom::Seldom;
 
-/// A boxed future that may cross threads.
+/// A boxed future that is `Send`.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
 
-/// Everything a program takes from outside, cheap to clone.
+/// Handles to the clock, randomness, network and task spawner. Cloning is cheap.
 #[derive(Clone)]
 pub struct Env {
-    /// Wall clock and elapsed time.
+    /// Wall clock and monotonic time.
     pub clock: Arc<dyn Clock>,
-    /// Randomness.
+    /// Source of randomness.
     pub random: Arc<dyn Random>,
-    /// Sockets.
+    /// Network access.
     pub net: Arc<dyn Net>,
-    /// Tasks.
+    /// Task spawner.
     pub spawn: Arc<dyn Spawn>,
 }
 
 impl Env {
-    /// The operating system's environment.
+    /// Returns the real operating system environment.
     #[must_use]
     pub fn system() -> Self {
         Self {
@@ -42,10 +44,7 @@ impl Env {
         }
     }
 
-    /// Runs blocking work off the async threads and waits for its result.
-    ///
-    /// # Errors
-    /// When the work panicked.
+    /// Runs blocking work off the async threads and returns its result. Fails if the work panics.
     pub async fn blocking<T: Send + 'static>(
         &self,
         name: &'static str,
@@ -55,26 +54,26 @@ impl Env {
         self.spawn.blocking(
             name,
             Box::new(move || {
-                // The caller may have gone; its work is done all the same.
+                // The work completes even if the caller has stopped waiting.
                 let _ = sender.send(work());
             }),
         );
         receiver.await.map_err(|_| BlockingPanicked { name })
     }
 
-    /// Inside blocking work: waits for something asynchronous, such as the next piece of a channel.
+    /// Blocks on a future from inside blocking work, for example to receive from a channel.
     ///
     /// # Panics
-    /// When called where tasks run.
+    /// Panics if called from an async task.
     pub fn wait<T>(&self, future: impl Future<Output = T>) -> T {
         let mut result = None;
         self.spawn.wait(std::pin::pin!(async { result = Some(future.await) }));
-        // `wait` comes back when the future is done.
+        // `wait` returns only after the future has completed.
         result.expect("the awaited result is set")
     }
 }
 
-/// Blocking work ended by a panic.
+/// The error returned when blocking work panics.
 #[derive(Debug, thiserror::Error)]
 #[error("task {name} panicked")]
 pub struct BlockingPanicked {
@@ -82,17 +81,17 @@ pub struct BlockingPanicked {
     pub name: &'static str,
 }
 
-/// Starts tasks and blocking work.
+/// Spawns async tasks and blocking work.
 pub trait Spawn: Send + Sync + 'static {
-    /// Runs a future to its end.
+    /// Spawns a task that runs the future to completion.
     fn task(&self, name: &'static str, future: BoxFuture<'static, ()>);
-    /// Runs blocking work where it disturbs no task.
+    /// Runs blocking work where it cannot stall async tasks.
     fn blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>);
-    /// Runs a future to its end, on the thread of blocking work.
+    /// Runs a future to completion on the current blocking thread.
     fn wait(&self, future: Pin<&mut dyn Future<Output = ()>>);
 }
 
-/// Tokio's tasks and blocking threads.
+/// Spawns on Tokio's runtime and blocking thread pool.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TokioSpawn;
 
@@ -112,35 +111,32 @@ impl Spawn for TokioSpawn {
 pub trait Net: Send + Sync + 'static {
     /// Connects to `host:port`.
     fn connect<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Connection>>;
-    /// Listens on `host:port`; port 0 takes a free one.
+    /// Listens on `host:port`. Port 0 selects a free port.
     fn listen<'a>(&'a self, address: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>>;
 }
 
 /// A listening socket.
 pub trait Listener: Send + Sync + 'static {
-    /// The address it listens on.
-    ///
-    /// # Errors
-    /// When the socket is gone.
+    /// Returns the local address.
     fn local_address(&self) -> io::Result<SocketAddr>;
-    /// The next connection.
+    /// Accepts the next connection.
     fn accept(&mut self) -> BoxFuture<'_, io::Result<Connection>>;
 }
 
 trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
-/// One byte stream, of whatever network was handed in.
+/// A byte stream from the injected network.
 pub struct Connection {
     io: Box<dyn Io>,
     local: Option<SocketAddr>,
     remote: Option<SocketAddr>,
-    /// Dropped with the connection.
+    /// Guards that are dropped together with the connection.
     _place: Option<Box<dyn Send + Sync>>,
 }
 
 impl Connection {
-    /// Wraps a byte stream with the addresses of its ends, where it has any.
+    /// Wraps a byte stream and its local and remote addresses, if any.
     pub fn new(
         io: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
         local: Option<SocketAddr>,
@@ -149,31 +145,28 @@ impl Connection {
         Self { io: Box::new(io), local, remote, _place: None }
     }
 
-    /// Wraps a TCP stream, which from now on sends at once.
-    ///
-    /// # Errors
-    /// When the system refuses that.
+    /// Wraps a TCP stream and enables `TCP_NODELAY`.
     pub fn of_tcp(stream: TcpStream) -> io::Result<Self> {
-        // TLS asks for 4 KiB at a time: the system is asked for two of its records at once.
+        // TLS reads 4 KiB at a time. The buffer fetches two TLS records per system call.
         const READ_BYTES: usize = 32 << 10;
         stream.set_nodelay(true)?;
         let (local, remote) = (stream.local_addr().ok(), stream.peer_addr().ok());
         Ok(Self::new(BufReader::with_capacity(READ_BYTES, stream), local, remote))
     }
 
-    /// Address of the other end, where it has one.
+    /// Returns the remote address, if any.
     #[must_use]
     pub const fn remote(&self) -> Option<SocketAddr> {
         self.remote
     }
 
-    /// The same, which keeps `place` as long as it lives.
+    /// Attaches a guard that is dropped with the connection.
     #[must_use]
     pub(crate) fn with_place(self, place: impl Send + Sync + 'static) -> Self {
         Self { _place: Some(Box::new(place)), ..self }
     }
 
-    /// Keeps this, too, as long as it lives.
+    /// Attaches an additional guard that is dropped with the connection.
     pub(crate) fn hold(&mut self, place: impl Send + Sync + 'static) {
         self._place = Some(Box::new((self._place.take(), place)));
     }
@@ -231,7 +224,7 @@ impl tonic::transport::server::Connected for Connection {
     }
 }
 
-/// The operating system's TCP.
+/// TCP networking provided by the operating system.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct TcpNet;
 
@@ -261,8 +254,8 @@ impl Listener for TcpListener {
     }
 }
 
-/// The stream of connections that tonic serves. A failed accept ends nothing: the peer may have
-/// gone before it was answered, and a process out of file descriptors gets some back.
+/// Returns the stream of connections for tonic to serve. Accept errors do not end it, because they
+/// are transient: the peer may have disconnected, or the process may be out of file descriptors.
 pub fn incoming(
     listener: Box<dyn Listener>,
 ) -> impl futures::Stream<Item = io::Result<Connection>> + Send {

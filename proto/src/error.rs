@@ -1,5 +1,5 @@
-//! One error type for both ends of a call: a stable code, a sentence that says what to do, and
-//! the same two carried over gRPC as `ErrorInfo` with a retry hint.
+//! The API error type shared by clients and servers. Its stable code and actionable message are
+//! sent over gRPC as `ErrorInfo`, with a retry hint.
 
 use std::collections::HashMap;
 use std::fmt;
@@ -11,45 +11,45 @@ use tonic_types::{ErrorDetails, StatusExt};
 
 use crate::certificate_time;
 
-/// The `ErrorInfo.domain` of every error of ours.
+/// The `ErrorInfo.domain` of all strongroom errors.
 pub const ERROR_DOMAIN: &str = "strongroom";
 
-/// A failed call.
+/// The error of a failed API call.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ApiError {
     code: Code,
     message: String,
-    /// For programs, as metadata of `ErrorInfo`.
+    /// A machine-readable key and value, sent as `ErrorInfo` metadata.
     fact: Option<Box<(&'static str, String)>>,
 }
 
 impl ApiError {
-    /// An error of this code with a sentence for people.
+    /// Creates an error with a code and a human-readable message.
     pub fn new(code: Code, message: impl Into<String>) -> Self {
         Self { code, message: message.into(), fact: None }
     }
 
-    /// The same error with a value that programs at the other end need not read out of the sentence.
+    /// Adds a machine-readable value, so that clients do not have to parse the message.
     #[must_use]
     pub fn with_fact(self, key: &'static str, value: impl ToString) -> Self {
         Self { fact: Some(Box::new((key, value.to_string()))), ..self }
     }
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         self.code
     }
-    /// The sentence, without the code.
+    /// Returns the message without the code.
     #[must_use]
     pub fn message(&self) -> &str {
         &self.message
     }
-    /// Whether the same call may succeed later.
+    /// Returns `true` if the same call may succeed later.
     #[must_use]
     pub const fn is_retryable(&self) -> bool {
         self.code.is_retryable()
     }
-    /// The same error with words in front that say during what it happened.
+    /// Prefixes the message with the operation that failed.
     #[must_use]
     pub fn during(self, what: &str) -> Self {
         Self { message: format!("{what}: {}", self.message), ..self }
@@ -133,11 +133,11 @@ impl From<Status> for ApiError {
             tonic::Code::Unauthenticated => Code::Unauthenticated,
             tonic::Code::PermissionDenied => Code::PermissionDenied,
             tonic::Code::ResourceExhausted => Code::ResourceExhausted,
-            // What tonic says when a message exceeds the limit of the decoder.
+            // tonic returns this code when a message exceeds the decoder's size limit.
             tonic::Code::OutOfRange => Code::TooLarge,
             tonic::Code::InvalidArgument => Code::InvalidArgument,
             tonic::Code::Unimplemented => Code::UnsupportedVersion,
-            // A connection that broke under a call reaches us as Unknown or Internal.
+            // A connection that breaks during a call is reported as `Unknown` or `Internal`.
             tonic::Code::Unknown | tonic::Code::Internal if broke(&status) => Code::Unavailable,
             _ => Code::Internal,
         };
@@ -145,14 +145,14 @@ impl From<Status> for ApiError {
     }
 }
 
-/// Whether the transport, and not the program at the other end, ended the call.
+/// Returns `true` if the call failed in the transport and not in the server.
 fn broke(status: &Status) -> bool {
     std::error::Error::source(status).is_some()
         || status.message().contains("h2 protocol error")
         || status.message().contains("transport error")
 }
 
-/// The sentence with the causes a transport error hides in its sources.
+/// Returns the status message followed by the causes in its source chain.
 fn chain(status: &Status) -> String {
     let mut text = status.message().to_owned();
     let mut source = std::error::Error::source(status);
@@ -169,7 +169,7 @@ fn chain(status: &Status) -> String {
     text
 }
 
-/// Says in words what a failed TLS handshake means for whoever called.
+/// Converts a TLS handshake failure to an error that explains it to the caller.
 pub(crate) fn tls_error(error: &(dyn std::error::Error + 'static)) -> Option<ApiError> {
     certificate_time::find_tls_error(error).map(describe_tls)
 }
@@ -206,7 +206,7 @@ fn describe_tls(error: &rustls::Error) -> ApiError {
                  to another fleet",
             )
         }
-        // TLS has one alert for both ends of the validity period.
+        // TLS uses the same alert for an expired and a not yet valid certificate.
         Error::AlertReceived(AlertDescription::CertificateExpired) => ApiError::new(
             Code::Unauthenticated,
             "this client's certificate has expired, or the coordinator's clock is wrong",

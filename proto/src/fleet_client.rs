@@ -1,5 +1,7 @@
-//! A client of the whole fleet: any coordinator will do, so a call that one cannot answer goes to
-//! the next, and a fleet between two leaders is asked again until the deadline.
+//! A gRPC client for the fleet's coordinators, with failover and retries.
+//!
+//! Any coordinator can serve a call, so a failed call moves on to the next one. During a leader
+//! election, calls are retried until the deadline.
 
 mod met;
 
@@ -23,16 +25,16 @@ use crate::generation::Generation;
 use crate::tls::{ClientTls, TlsMaterial};
 use crate::v1;
 
-/// How long and how often a call is tried.
+/// Timeouts and backoff for retrying calls.
 #[derive(Debug, Clone, Copy)]
 pub struct RetryPolicy {
-    /// One try of a unary call.
+    /// Timeout for one attempt of a unary call.
     pub call_timeout: Duration,
-    /// All tries together.
+    /// Timeout for all attempts together.
     pub total_timeout: Duration,
-    /// Between the first two tries; doubles up to `delay_max`.
+    /// Initial delay between attempts. It grows exponentially up to `delay_max`.
     pub delay_min: Duration,
-    /// Longest pause between two tries.
+    /// Maximum delay between attempts.
     pub delay_max: Duration,
 }
 
@@ -47,23 +49,23 @@ impl Default for RetryPolicy {
     }
 }
 
-/// Channels to all coordinators, and which one answered last.
+/// Holds a channel to each coordinator and prefers the one that responded last.
 pub struct FleetClient {
     env: Env,
     fleet: FleetId,
     tls: ClientTls,
-    /// Number of the authority whose certificate the channels show.
+    /// Number of the CA that issued the certificate used by the current channels.
     shown: AtomicU32,
-    /// First those it was given, then those that the fleet told of.
+    /// The configured coordinators, followed by the discovered ones.
     known: RwLock<Vec<Known>>,
-    /// How many it was given.
+    /// Number of configured coordinators.
     given: usize,
-    /// Where the others are remembered.
+    /// The file in which discovered addresses are cached.
     memory: Option<PathBuf>,
-    /// How new the newest fleet was that answered, and where that is kept.
+    /// The newest fleet generation seen. It is persisted in `generation_file`.
     newest: Mutex<Generation>,
     generation_file: Option<PathBuf>,
-    /// What does not get through, and why.
+    /// The latest error of each operation that is currently failing.
     trouble: Mutex<BTreeMap<String, ApiError>>,
     preferred: AtomicUsize,
     policy: RetryPolicy,
@@ -79,7 +81,7 @@ struct Known {
 struct Session {
     id: SessionId,
     sequence: u64,
-    /// When it was last used, in elapsed milliseconds.
+    /// Time of the last use, in milliseconds on the monotonic clock.
     used_ms: u64,
 }
 
@@ -93,17 +95,15 @@ impl Session {
     }
 }
 
-/// Beside the memory of coordinators.
+/// Name of the file that stores the fleet generation, next to the address cache.
 const GENERATION: &str = "generation.met";
 
-/// Coordinators forget a session that was idle for a day; a client draws a new one long before.
+/// Idle time after which the client starts a new session. Coordinators expire a session after a
+/// day.
 const SESSION_IDLE_MS: u64 = 60 * 60 * 1000;
 
 impl FleetClient {
-    /// A client for these coordinators; connects when first used.
-    ///
-    /// # Errors
-    /// When there is no address or the TLS material is not valid.
+    /// Creates a client that connects on first use. Fails if `addresses` is empty.
     pub fn new(
         env: Env,
         addresses: Vec<String>,
@@ -115,11 +115,8 @@ impl FleetClient {
         Ok(client)
     }
 
-    /// The same with a memory: a file of other coordinators that the fleet told of, which need not be
-    /// there yet.
-    ///
-    /// # Errors
-    /// As [`Self::new`].
+    /// Like [`Self::new`], but caches discovered coordinator addresses in the file `memory`, which
+    /// does not have to exist yet.
     pub fn remembering(
         env: Env,
         addresses: Vec<String>,
@@ -138,10 +135,8 @@ impl FleetClient {
         Ok(Arc::new(client))
     }
 
-    /// The same for somebody who may have no certificate yet.
-    ///
-    /// # Errors
-    /// When there is no address.
+    /// Creates a client for a caller that may not have a certificate yet. Fails if `addresses` is
+    /// empty.
     pub fn of_fleet(
         env: Env,
         addresses: Vec<String>,
@@ -185,7 +180,8 @@ impl FleetClient {
         })
     }
 
-    /// For each coordinator that it knows: its address, and a client that asks that one alone, once.
+    /// Returns each known coordinator's address with a client that calls only that coordinator,
+    /// without retries.
     #[must_use]
     pub fn each_alone(&self) -> Vec<(Arc<str>, Self)> {
         let alone = |known: &Known| Self {
@@ -207,20 +203,20 @@ impl FleetClient {
         all.iter().map(|known| (known.address.clone(), alone(known))).collect()
     }
 
-    /// The fleet that it asks.
+    /// Returns the fleet's ID.
     #[must_use]
     pub const fn fleet(&self) -> FleetId {
         self.fleet
     }
 
-    /// The environment it was given.
     #[must_use]
     pub const fn env(&self) -> &Env {
         &self.env
     }
 
-    /// Hears who the fleet's coordinators are now. Those it was not given are asked from now on where
-    /// the others do not answer, and stay in the memory until the fleet tells of others.
+    /// Updates the discovered coordinators from the fleet's current members. They are tried when
+    /// the configured ones do not respond, and stay cached until the fleet reports different
+    /// members.
     pub async fn hear(&self, members: Vec<String>) {
         if !self.meet(&members) {
             return;
@@ -230,20 +226,21 @@ impl FleetClient {
         let written = self.env.blocking("remember-coordinators", move || {
             met::write(&memory, &addresses).map_err(|error| (memory, error))
         });
-        // What is known now is not lost before the process ends.
+        // On failure, the addresses remain in memory until the process exits.
         if let Ok(Err((path, error))) = written.await {
             tracing::warn!(path = %path.display(), %error, "cannot save the coordinator addresses");
         }
     }
 
-    /// The coordinators it was not given, but told of.
+    /// Returns the coordinators that were discovered and not configured.
     #[must_use]
     pub fn met(&self) -> Vec<String> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known[self.given..].iter().map(|known| known.address.as_ref().to_owned()).collect()
     }
 
-    /// Whether anything is new. Who tells of nobody tells nothing.
+    /// Replaces the discovered coordinators and returns `true` if they changed. An empty list is
+    /// ignored.
     fn meet(&self, members: &[String]) -> bool {
         let mut all = self.known.write().unwrap_or_else(PoisonError::into_inner);
         let is_given = |address: &String| all[..self.given].iter().any(|k| *k.address == **address);
@@ -255,14 +252,14 @@ impl FleetClient {
         }
         let before = all.split_off(self.given);
         all.extend(others.into_iter().map(|address| {
-            // A channel that is there stays.
+            // Reuse an existing channel.
             let same = before.iter().find(|known| *known.address == **address).cloned();
             same.unwrap_or_else(|| known(&self.env, &self.tls, address))
         }));
         true
     }
 
-    /// The number of a new write. Sent again unchanged with every retry of the same write.
+    /// Returns the ID for a new write. Every retry of the write must send the same ID.
     pub fn next_write_id(&self) -> v1::WriteId {
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
         let now = self.env.clock.elapsed_millis();
@@ -278,14 +275,15 @@ impl FleetClient {
         }
     }
 
-    /// Begins a new session of writes: the fleet does not know the old one any more.
+    /// Starts a new write session, for when the fleet no longer knows the current one.
     pub fn new_session(&self) {
         let mut session = self.session.lock().unwrap_or_else(PoisonError::into_inner);
         session.id = SessionId::random(&*self.env.random);
         session.sequence = 0;
     }
 
-    /// The channel to use for a call that is not retried here (streams), with its address.
+    /// Returns the preferred channel and its address, for calls that this client does not retry,
+    /// such as streams.
     #[must_use]
     pub fn channel(&self) -> (Channel, Arc<str>) {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
@@ -294,15 +292,15 @@ impl FleetClient {
         (channel.clone(), address.clone())
     }
 
-    /// Connects anew where the certificate is of another authority than the one that the connections
-    /// were made with: those count only as long as that one does.
+    /// Reconnects if the client certificate now comes from a different CA. Existing connections are
+    /// valid only as long as their CA is.
     pub fn show(&self, authority: u32) {
         if self.shown.swap(authority, Ordering::Relaxed) != authority {
             self.connect_anew();
         }
     }
 
-    /// Has every later call make a new connection, which shows the certificate of now.
+    /// Makes later calls open new connections, which present the current certificate.
     pub fn connect_anew(&self) {
         let mut all = self.known.write().unwrap_or_else(PoisonError::into_inner);
         for one in all.iter_mut() {
@@ -310,14 +308,14 @@ impl FleetClient {
         }
     }
 
-    /// Why something that is under way does not get through; `None` where all is well.
+    /// Returns the error of an operation that is currently failing, if any.
     #[must_use]
     pub fn trouble(&self) -> Option<ApiError> {
         let trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         trouble.values().next().cloned()
     }
 
-    /// Says why `what` does not get through, or that it is over.
+    /// Records the current error of the operation `what`, or clears it.
     pub fn note_trouble(&self, what: &str, why: Option<ApiError>) {
         let mut trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         match why {
@@ -326,7 +324,8 @@ impl FleetClient {
         }
     }
 
-    /// Refuses what a fleet says that was given up for a newer one, and remembers how new the newest is.
+    /// Rejects a response from a fleet generation that has been superseded, and records the newest
+    /// generation seen.
     async fn require_newest(
         &self,
         said: Option<Generation>,
@@ -345,7 +344,7 @@ impl FleetClient {
         }
         let Some(path) = self.generation_file.clone() else { return Ok(()) };
         let written = self.env.blocking("remember-generation", move || said.write(&path)).await;
-        // What is known now is not lost before the process ends.
+        // On failure, the generation remains in memory until the process exits.
         if let Ok(Err(error)) = written {
             tracing::warn!(%error, "cannot save the fleet generation");
         }
@@ -371,8 +370,8 @@ impl FleetClient {
         )
     }
 
-    /// What a coordinator answers to a call that is not retried here (streams). That of a lost fleet is as
-    /// good as none.
+    /// Converts the status of a call that this client does not retry, such as a stream. A
+    /// superseded fleet is reported as unavailable.
     #[must_use]
     pub fn heard(&self, status: Status, address: &str) -> ApiError {
         let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
@@ -384,7 +383,7 @@ impl FleetClient {
         }
     }
 
-    /// Turns to the coordinator at this address, if it knows one there.
+    /// Prefers the coordinator at `address`, if it is known.
     pub fn turn_to(&self, address: &str) {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         if let Some(at) = known.iter().position(|known| *known.address == *address) {
@@ -392,7 +391,7 @@ impl FleetClient {
         }
     }
 
-    /// Turns to the next coordinator, after a stream to the present one broke.
+    /// Switches to the next coordinator, for example after a stream has failed.
     pub fn turn(&self) {
         self.preferred.fetch_add(1, Ordering::Relaxed);
     }
@@ -406,12 +405,13 @@ impl FleetClient {
         let _ = self.preferred.fetch_update(Ordering::Relaxed, Ordering::Relaxed, next);
     }
 
-    /// Makes one unary call, trying all coordinators until the policy's time is over. `call` gets
-    /// a fresh channel each time and must send the same request each time.
+    /// Makes a unary call, failing over between coordinators until the retry policy's timeout.
+    /// `call` gets a channel for each attempt and must send the same request every time.
     ///
     /// # Errors
-    /// The last error, when it may not be retried or time is over. What is wrong with one coordinator alone,
-    /// such as an address where another fleet answers, ends it only when it is wrong with all of them.
+    /// Returns the last error if it is not retryable or the timeout has passed. An error that is
+    /// specific to one coordinator, such as an address that belongs to another fleet, ends the call
+    /// only if all coordinators fail that way.
     pub async fn call<T, F, Fut>(&self, what: &str, call: F) -> Result<T, ApiError>
     where
         F: Fn(Channel) -> Fut,
@@ -420,10 +420,7 @@ impl FleetClient {
         self.call_any(what, call).await.map(|(answer, _)| answer)
     }
 
-    /// [`Self::call`], with the address that answered.
-    ///
-    /// # Errors
-    /// As that.
+    /// Like [`Self::call`], but also returns the address that responded.
     pub async fn call_any<T, F, Fut>(&self, what: &str, call: F) -> Result<(T, Arc<str>), ApiError>
     where
         F: Fn(Channel) -> Fut,
@@ -493,17 +490,19 @@ impl FleetClient {
             tracing::debug!(what, %address, code = %error.code(), %error, "retrying");
             self.note_trouble(what, Some(error));
             self.move_on_from(&address);
-            // The next one may be all right.
+            // Skip the backoff after first finding a misconfigured address, because the next one
+            // may work.
             if let Some(delay) = delays.next().filter(|_| !is_new) {
                 tokio::time::sleep(delay).await;
             }
         }
     }
 
-    /// Asks the coordinator at one address, once, for as long as the caller waits.
+    /// Calls the coordinator at `address` once, without a timeout.
     ///
     /// # Errors
-    /// What it refuses; or that it is out of reach, of a lost fleet, or not known here.
+    /// Fails if the coordinator rejects the call, is unreachable, belongs to a superseded fleet, or
+    /// is unknown to this client.
     pub async fn call_one<T, Fut>(
         &self,
         address: &str,
@@ -523,7 +522,7 @@ impl FleetClient {
         Ok(answer.into_inner())
     }
 
-    /// The coordinators that it was given.
+    /// Returns the configured coordinator addresses.
     #[must_use]
     pub fn given(&self) -> Vec<String> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
@@ -535,12 +534,14 @@ impl FleetClient {
     }
 }
 
-/// Those that are out of reach are what is waited for; what is wrong with others is told all the same.
+/// Combines two errors. The unreachable coordinator's error sets the code, because the call is
+/// waiting for it, and the other error is appended.
 fn beside(out_of_reach: &ApiError, stranger: &ApiError) -> ApiError {
     ApiError::new(out_of_reach.code(), format!("{out_of_reach}; in addition, {stranger}"))
 }
 
-/// What a coordinator answers. That it cannot use its own disk is its trouble alone: another may do what is asked.
+/// Converts a coordinator's status to an error. A local disk error becomes `Unavailable`, because
+/// another coordinator may be able to serve the request.
 #[must_use]
 pub fn heard(status: Status) -> ApiError {
     let error = ApiError::from(status);

@@ -1,7 +1,8 @@
-//! Which of several fleets answers that followed each other. A fleet that is restored from a snapshot
-//! goes on under the same id and the same certificates: coordinators of the lost one that come back are
-//! told from those of now by nothing else. Every answer of a coordinator carries its fleet's generation,
-//! and a client that heard of a newer one takes nothing from an older one.
+//! Fleet generations, which protect clients from coordinators of a superseded fleet.
+//!
+//! A fleet that is restored from a snapshot keeps its ID and certificates, so only the generation
+//! distinguishes its coordinators from lost ones that reappear. Every response carries the
+//! generation, and a client that has seen a newer one rejects responses from an older one.
 
 use std::fmt;
 use std::path::Path;
@@ -13,21 +14,21 @@ use tonic::metadata::{Ascii, MetadataMap, MetadataValue};
 use crate::error::ApiError;
 use crate::renewal::write_whole;
 
-/// In the metadata of every answer, refusals too.
+/// The gRPC metadata key, set on every response including errors.
 const KEY: &str = "strongroom-generation";
 
-/// How new a fleet is.
+/// Identifies a fleet's position in a series of snapshot restores.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Generation {
-    /// How often it was restored from a snapshot.
+    /// Number of times that the fleet was restored from a snapshot.
     pub number: u32,
-    /// When it was restored last, where that is known.
+    /// Time of the last restore, if known.
     pub restored: Option<LogTime>,
 }
 
 impl Generation {
-    /// Whether this fleet was given up for the other. One that was restored later is the newer one also
-    /// where its snapshot was of long before, and its number is lower for it.
+    /// Returns `true` if this generation was superseded by `other`. A fleet that was restored later
+    /// is not superseded, even if it used an older snapshot and so has a lower number.
     #[must_use]
     pub fn is_before(self, other: Self) -> bool {
         self.number < other.number && !self.was_restored_after(other)
@@ -37,20 +38,21 @@ impl Generation {
         matches!((self.restored, other.restored), (Some(at), Some(other)) if at > other)
     }
 
-    /// What an answer says; `None`: that of an older program, or of a fleet that has nothing yet.
+    /// Reads the generation from response metadata. Returns `None` for an older release or a fleet
+    /// that is still empty.
     #[must_use]
     pub fn of(answer: &MetadataMap) -> Option<Self> {
         answer.get(KEY)?.to_str().ok()?.parse().ok()
     }
 
-    /// Says it in an answer.
+    /// Adds the generation to response metadata.
     pub fn tell(self, answer: &mut MetadataMap) {
         if let Ok(value) = MetadataValue::<Ascii>::try_from(self.to_string()) {
             answer.insert(KEY, value);
         }
     }
 
-    /// What was kept in a file; none where there is none.
+    /// Reads the saved generation. Returns the default if the file is missing or damaged.
     pub(crate) fn read(path: &Path) -> Self {
         let Ok(text) = std::fs::read_to_string(path) else { return Self::default() };
         let kept = match &*text.lines().collect::<Vec<_>>() {
@@ -63,8 +65,8 @@ impl Generation {
         })
     }
 
-    /// Keeps it, durable when this returns. The line stands there twice: one wrong digit would shut the
-    /// fleet of now out.
+    /// Saves the generation durably. The line is written twice to detect corruption, because one
+    /// wrong digit could lock out the current fleet.
     pub(crate) fn write(self, path: &Path) -> Result<(), ApiError> {
         write_whole(path, format!("{self}\n{self}\n").as_bytes())
     }
@@ -111,7 +113,7 @@ mod tests {
             (of(1, 70), of(0, 0), false),
             (of(1, 70), of(1, 90), false),
             (of(1, 70), of(2, 90), true),
-            // Restored again, from a snapshot of before the first time.
+            // Restored again, from a snapshot that predates the first restore.
             (of(1, 95), of(2, 90), false),
             (of(2, 90), of(1, 95), false),
         ] {

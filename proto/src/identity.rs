@@ -1,5 +1,7 @@
-//! Who is at the other end of a connection, as DNS names in its certificate: rustls checks name
-//! constraints on DNS names and not on URIs.
+//! mTLS identities of coordinators, agents and users.
+//!
+//! An identity is encoded as DNS names in the certificate, because rustls checks name constraints
+//! on DNS names but not on URIs.
 //!
 //! ```text
 //! <node>.coordinator.<fleet>.strongroom.internal     and  coordinator.<fleet>.strongroom.internal
@@ -14,22 +16,22 @@ use x509_parser::prelude::{FromDer, GeneralName, X509Certificate};
 
 use crate::error::ApiError;
 
-/// What all names of parties end with.
+/// The DNS suffix of all identities.
 pub(crate) const SUFFIX: &str = "strongroom.internal";
 
-/// What an operator may do. Ordered: each role may do all that the ones before it may.
+/// A user's role. Roles are ordered, and each includes the permissions of the previous ones.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Role {
-    /// Reads.
+    /// Has read-only access.
     Viewer,
-    /// Backs up, restores, scrubs.
+    /// Can back up, restore and scrub.
     Operator,
-    /// Registers clusters and changes the fleet.
+    /// Can register clusters and change the fleet.
     Admin,
 }
 
 impl Role {
-    /// The word in certificates and messages.
+    /// Returns the role's name as used in certificates and messages.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -40,28 +42,26 @@ impl Role {
     }
 }
 
-/// The kinds of parties.
+/// An authenticated coordinator, agent or user.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Party {
-    /// A member of the fleet.
+    /// A coordinator.
     Coordinator(NodeId),
-    /// The program on a workload cluster.
+    /// The agent of a workload cluster.
     Agent(ClusterId),
-    /// A person or a program of theirs.
+    /// A user: a person or a program that acts for one.
     Operator {
-        /// A label that is only shown.
+        /// The user's name.
         name: String,
-        /// What it may do.
+        /// The user's role.
         role: Role,
     },
 }
 
-/// A party of a fleet.
+/// A principal and the fleet that it belongs to.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Identity {
-    /// The fleet it belongs to.
     pub fleet: FleetId,
-    /// Who it is.
     pub party: Party,
 }
 
@@ -75,14 +75,15 @@ impl fmt::Display for Party {
     }
 }
 
-/// The name every coordinator of a fleet has, which clients verify.
+/// Returns the server name that all coordinators of a fleet share and that clients verify.
 #[must_use]
 pub fn coordinator_server_name(fleet: FleetId) -> String {
     format!("coordinator.{fleet}.{SUFFIX}")
 }
 
 impl Identity {
-    /// The DNS names for this identity's certificate; the first one tells who it is.
+    /// Returns the DNS names for this identity's certificate. The first one identifies the
+    /// principal.
     #[must_use]
     pub fn dns_names(&self) -> Vec<String> {
         let fleet = self.fleet;
@@ -97,10 +98,8 @@ impl Identity {
         }
     }
 
-    /// Reads the identity out of a certificate (DER) that TLS has already verified.
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED` when it names nobody of strongroom.
+    /// Extracts the identity from a certificate (DER) that TLS has already verified. Fails with
+    /// `UNAUTHENTICATED` if it has no strongroom identity.
     pub fn from_certificate(der: &[u8]) -> Result<Self, ApiError> {
         let wrong = |what: &str| ApiError::new(Code::Unauthenticated, what.to_owned());
         let (_, certificate) = X509Certificate::from_der(der)

@@ -38,18 +38,17 @@ impl InputLimit {
         Self { bytes, kind }
     }
 
-    /// Reads a whole file. The result is wiped when it is dropped, and no other copy stays in memory.
+    /// Reads a whole file. The result is zeroed when it is dropped, and no other copy stays in
+    /// memory.
     ///
     /// # Errors
-    /// When the file cannot be read or exceeds the limit; [`is_too_large`] tells the two apart.
+    /// Fails if the file cannot be read or exceeds the limit. Use [`is_too_large`] to distinguish
+    /// the two.
     pub fn read(self, path: impl AsRef<Path>) -> io::Result<Zeroizing<Vec<u8>>> {
         self.read_file(File::open(path)?)
     }
 
-    /// Reads a whole file as UTF-8.
-    ///
-    /// # Errors
-    /// As [`Self::read`], and when the file is not UTF-8.
+    /// Like [`Self::read`], but also fails if the file is not valid UTF-8.
     pub fn read_text(self, path: impl AsRef<Path>) -> io::Result<Zeroizing<String>> {
         match std::str::from_utf8(&self.read(path)?) {
             Ok(text) => Ok(text.to_owned().into()),
@@ -57,10 +56,7 @@ impl InputLimit {
         }
     }
 
-    /// Reads an open file, such as standard input, to its end.
-    ///
-    /// # Errors
-    /// As [`Self::read`].
+    /// Like [`Self::read`], for an open file such as standard input.
     pub fn read_file(self, file: File) -> io::Result<Zeroizing<Vec<u8>>> {
         let expected = match usize::try_from(file.metadata()?.len()) {
             // Pipes, devices and files in /proc report no length.
@@ -83,7 +79,7 @@ impl InputLimit {
         content
     }
 
-    /// The error for input that exceeds this limit.
+    /// Returns the error for input that exceeds this limit.
     #[must_use]
     pub fn exceeded(self) -> io::Error {
         let size = match self.bytes {
@@ -101,17 +97,15 @@ pub fn is_too_large(error: &io::Error) -> bool {
     error.kind() == ErrorKind::FileTooLarge && error.raw_os_error().is_none()
 }
 
-/// The code for an error while reading an input file.
+/// Returns the error code for a failure to read an input file.
 #[must_use]
 pub fn error_code(error: &io::Error) -> Code {
     if is_too_large(error) { Code::InvalidArgument } else { Code::LocalIo }
 }
 
-/// Opens a file that is too large for memory and is read more than once, such as an exported backup. A pipe cannot
-/// be read twice, and opening it again would block forever.
-///
-/// # Errors
-/// When it cannot be opened or is not a regular file.
+/// Opens a file that is too large for memory and is read more than once, such as an exported
+/// backup. Pipes and devices are rejected: a pipe cannot be read twice, and opening it again would
+/// block forever.
 pub fn open_regular(path: &Path) -> io::Result<File> {
     let metadata = path.metadata()?;
     // Reading a directory fails with the system's own message.

@@ -1,6 +1,8 @@
-//! The gRPC schema (`strongroom.v1`) and what both ends of a call share: error details, mutual
-//! TLS with identities, channels with deadlines, and the environment that is handed in.
-//! Generated code is built from `strongroom/v1/*.proto` by `build.rs` and not committed.
+//! The gRPC schema (`strongroom.v1`) and the code that clients and servers share: error details,
+//! mTLS identities, channels with timeouts, and the injected environment.
+//!
+//! `build.rs` generates the gRPC code from `strongroom/v1/*.proto`. The generated code is not
+//! committed.
 
 pub mod authority;
 pub mod certificate_time;
@@ -31,7 +33,7 @@ pub mod v1 {
     #![allow(missing_docs, clippy::all, unreachable_pub, rust_2018_idioms)]
     tonic::include_proto!("strongroom.v1");
 
-    /// The schema itself, for gRPC reflection.
+    /// The encoded file descriptor set, for gRPC reflection.
     pub const DESCRIPTOR_SET: &[u8] =
         include_bytes!(concat!(env!("OUT_DIR"), "/strongroom_descriptor.bin"));
 }

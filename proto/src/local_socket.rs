@@ -1,5 +1,7 @@
-//! Sockets in the file system. The system takes no path of more than 107 bytes for one; a longer path is
-//! reached through its open directory.
+//! Unix domain sockets with paths of any length.
+//!
+//! The kernel limits a socket path to 107 bytes. A longer path is accessed through a file
+//! descriptor for its directory.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind};
@@ -9,28 +11,23 @@ use std::path::{Path, PathBuf};
 
 use tokio::net::{UnixListener, UnixStream};
 
-/// `sun_path` has room for so many bytes and a zero.
+/// Capacity of `sun_path`, excluding the terminating NUL.
 const PATH_BYTES_MAX: usize = 107;
 
-/// Listens at a path, however long.
-///
-/// # Errors
-/// When something is there, or its directory cannot be used.
+/// Listens on a path of any length. Fails if the path already exists.
 pub fn listen(path: &Path) -> std::io::Result<UnixListener> {
     let (short, _directory) = shorten(path)?;
     UnixListener::bind(short)
 }
 
-/// Connects to a path, however long.
-///
-/// # Errors
-/// When nobody listens there.
+/// Connects to a socket path of any length.
 pub async fn connect(path: &Path) -> std::io::Result<UnixStream> {
     let (short, _directory) = shorten(path)?;
     UnixStream::connect(short).await
 }
 
-/// A path that the system takes, good for as long as the directory stays open.
+/// Returns an equivalent path within the length limit. It is valid while the returned directory
+/// stays open.
 fn shorten(path: &Path) -> std::io::Result<(PathBuf, Option<File>)> {
     if path.as_os_str().as_bytes().len() <= PATH_BYTES_MAX {
         return Ok((path.to_owned(), None));

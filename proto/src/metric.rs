@@ -1,33 +1,34 @@
-//! What the metrics of coordinators and agents have in common: how one is listed, the bounds of histograms, and
-//! what both tell of their process, by the names that Prometheus's own clients use.
+//! Metric definitions shared by coordinators and agents: metric descriptors, histogram buckets, and
+//! the standard Prometheus process metrics.
 
 use std::time::Duration;
 
 use proto_types::LogTime;
 
-/// Kind of a metric.
+/// The Prometheus type of a metric.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum MetricKind {
-    /// Only grows.
+    /// A value that only increases.
     Counter,
-    /// Goes up and down.
+    /// A value that can increase and decrease.
     Gauge,
-    /// A distribution.
+    /// A distribution of values.
     Histogram,
 }
 
-/// One metric.
+/// Describes one metric.
 #[derive(Debug, Clone, Copy)]
 pub struct Metric {
-    /// Its name, with its unit.
+    /// The name, including the unit.
     pub name: &'static str,
-    /// Its kind.
+    /// The metric's type.
     pub kind: MetricKind,
-    /// What it says.
+    /// The help text.
     pub help: &'static str,
 }
 
-/// A constant for each name, and the list of all. Behind the first line stand those that are named elsewhere.
+/// Defines a constant for each metric name and a list of all the metrics. Metrics that are defined
+/// elsewhere are added to the list with `+` on the first line.
 #[macro_export]
 macro_rules! metric_names {
     ($(#[$doc:meta])* $list:ident $(+ $other:ident)*; $($constant:ident $kind:ident $name:literal $help:literal;)*) => {
@@ -40,14 +41,14 @@ macro_rules! metric_names {
     };
 }
 
-/// Its value is 1, and its labels tell.
+/// An info metric: the value is always 1, and the labels carry the data.
 pub const BUILD_INFO: Metric = Metric {
     name: "strongroom_build_info",
     kind: MetricKind::Gauge,
     help: "Always 1, by program (coordinator, agent) and version; agents also set `member_cluster`.",
 };
 
-/// Coordinators and agents tell it of what they know.
+/// Certificate expiry times, reported by both coordinators and agents.
 pub const CERTIFICATE_EXPIRY: Metric = Metric {
     name: "strongroom_certificate_expiry_timestamp_seconds",
     kind: MetricKind::Gauge,
@@ -57,7 +58,7 @@ pub const CERTIFICATE_EXPIRY: Metric = Metric {
 };
 
 metric_names! {
-    /// What both programs tell of themselves.
+    /// The metrics that both coordinators and agents export.
     COMMON + BUILD_INFO + CERTIFICATE_EXPIRY;
     CPU Counter "process_cpu_seconds_total" "User and system CPU time of the process, in whole seconds.";
     RESIDENT Gauge "process_resident_memory_bytes" "Resident memory of the process.";
@@ -68,36 +69,38 @@ metric_names! {
     STARTED Gauge "process_start_time_seconds" "Time at which the process started serving, in seconds since the Unix epoch.";
 }
 
-/// Bounds of every histogram, in seconds: from a fast fsync to the hours of a large upload.
+/// Bucket bounds for all histograms, in seconds. They range from a fast fsync to an upload that
+/// takes hours.
 pub const SECONDS: [f64; 21] = [
     0.0005, 0.001, 0.0025, 0.005, 0.01, 0.025, 0.05, 0.1, 0.25, 0.5, 1.0, 5.0, 20.0, 60.0, 120.0,
     300.0, 600.0, 1800.0, 3600.0, 7200.0, 21600.0,
 ];
 
-/// Between two looks at the process.
+/// Interval between updates of the process metrics.
 pub const PROCESS_EVERY: Duration = Duration::from_secs(5);
-/// Linux tells programs their times in hundredths of a second, whatever its own tick is.
+/// Linux reports process times in hundredths of a second, regardless of the kernel's tick rate.
 const TICKS_PER_SECOND: u64 = 100;
 
-/// A number as metrics have it. Above 2^53 it is off by a few, which nobody sees.
+/// Converts a value for use in a metric. The loss of precision above 2^53 is negligible.
 #[must_use]
 #[allow(clippy::cast_precision_loss)]
 pub const fn as_f64(value: u64) -> f64 {
     value as f64
 }
 
-/// Seconds since 1970.
+/// Converts a time to seconds since the Unix epoch.
 #[must_use]
 pub fn seconds(time: LogTime) -> f64 {
     as_f64(time.as_millis()) / 1000.0
 }
 
-/// What `/proc/self` says now of this process, which `began` then. What it does not say is left out. The rest of
-/// `/proc`, with the time of the boot, is hidden by our units.
+/// Reads the process metrics from `/proc/self`, omitting unavailable values. The start time `began`
+/// is passed in because strongroom's systemd units hide the rest of `/proc`, including the boot
+/// time.
 #[must_use]
 pub fn process(began: LogTime) -> Vec<(Metric, u64)> {
     let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
-    // The directory that is being read is one of them.
+    // Do not count the descriptor used to list the directory.
     let open = std::fs::read_dir("/proc/self/fd").map(|all| all.count().saturating_sub(1) as u64);
     let told = figures(&read("stat"), &read("status"), &read("limits")).into_iter();
     let told = told.chain([(OPEN_FILES, open.ok()), (STARTED, Some(began.as_millis() / 1000))]);
@@ -105,9 +108,9 @@ pub fn process(began: LogTime) -> Vec<(Metric, u64)> {
     told.filter_map(|(name, value)| metric(name).zip(value)).collect()
 }
 
-/// By proc(5). Pure.
+/// Parses the contents of the `/proc/self` files as described in proc(5).
 fn figures(stat: &str, status: &str, limits: &str) -> [(&'static str, Option<u64>); 5] {
-    // The second field is the program's name, in brackets, and may hold anything.
+    // The second field is the program name in parentheses, and may contain any character.
     let field = |number: usize| -> Option<u64> {
         stat.rsplit_once(')')?.1.split_whitespace().nth(number - 3)?.parse().ok()
     };

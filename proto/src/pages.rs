@@ -1,4 +1,5 @@
-//! Lists that come in pages, as both ends see them: a request that names its page, and answers that add up.
+//! Pagination traits shared by clients and servers, and a client helper that fetches all pages of a
+//! list.
 
 use std::future::Future;
 
@@ -9,25 +10,26 @@ use crate::error::ApiError;
 use crate::fleet_client::FleetClient;
 use crate::v1;
 
-/// Rows of a page, at most.
+/// Maximum number of rows per page.
 pub const ROWS_MAX: u64 = 1000;
 
-/// A request for one page.
+/// A request for one page of a list.
 pub trait PageRequest: prost::Message + Clone {
-    /// Size and token of the page.
+    /// Returns the page size and token.
     fn page(&self) -> (u64, &str);
-    /// Names another page.
+    /// Sets the page size and token.
     fn set_page(&mut self, size: u64, token: String);
-    /// What chooses and orders its rows, and nothing else.
+    /// Returns a copy with only the fields that filter and sort the rows.
     #[must_use]
     fn question(&self) -> Self;
 }
 
-/// An answer with one page.
+/// A response with one page of a list.
 pub trait PageResponse: Sized {
-    /// The token of the next one; empty: there is none.
+    /// Returns the next page's token, which is empty on the last page.
     fn next_token(&self) -> &str;
-    /// Adds the next page. `read` and what is no list stay those of the first.
+    /// Appends the next page's rows. `read` and other non-list fields keep their values from the
+    /// first page.
     fn append(&mut self, next: Self);
 }
 
@@ -56,7 +58,7 @@ macro_rules! paged {
             }
 
             fn append(&mut self, next: Self) {
-                // A coordinator that knows no pages has answered with all.
+                // A coordinator that does not support pagination has returned the complete list.
                 if next.total_size.is_none() {
                     *self = next;
                     return;
@@ -79,10 +81,8 @@ paged! {
 }
 
 impl FleetClient {
-    /// All pages of a list as one answer, each from whichever coordinator answers.
-    ///
-    /// # Errors
-    /// As [`Self::call`].
+    /// Fetches all pages of a list and merges them into one response. Each page is requested with
+    /// [`Self::call`], so pages may come from different coordinators.
     pub async fn all_pages<Q, A, F, Fut>(
         &self,
         what: &str,

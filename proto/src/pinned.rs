@@ -1,5 +1,7 @@
-//! Trust in a fleet of which nothing is known but the SHA-256 of its root certificate: what a
-//! join token carries. The root comes with the handshake and counts only if it is that one.
+//! TLS root certificate pinning, for a client that knows only the SHA-256 of the fleet's root, as
+//! carried in a join token.
+//!
+//! The server sends the root during the handshake, and it is trusted only if its digest matches.
 
 use std::sync::Arc;
 
@@ -13,7 +15,7 @@ use rustls::{
 
 use crate::authority::certificate_digest;
 
-/// Accepts only chains up to the root of this digest.
+/// A server certificate verifier that accepts only chains to the root with the pinned digest.
 #[derive(Debug)]
 pub(crate) struct PinnedRoot {
     pin: [u8; 32],

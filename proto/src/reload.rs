@@ -1,4 +1,5 @@
-//! Has a running program look at the files of its certificate anew: somebody else may have put another one there.
+//! Reloads a running process's TLS certificate from disk on request, for certificates that are
+//! replaced externally.
 
 use std::sync::LazyLock;
 
@@ -9,15 +10,15 @@ use crate::env::Env;
 use crate::error::ApiError;
 use crate::tls::{TlsFiles, TlsMaterial};
 
-/// Signals are the process's, and so is this.
+/// Process-wide, because reloads are triggered by a signal.
 static ASKED: LazyLock<watch::Sender<()>> = LazyLock::new(|| watch::Sender::new(()));
 
-/// Asks for it.
+/// Requests a reload.
 pub fn ask() {
     ASKED.send_replace(());
 }
 
-/// Takes over what the files hold whenever it is asked for, until dropped.
+/// Reloads the certificate files on each request. Runs until dropped.
 pub async fn follow(env: &Env, files: &TlsFiles, tls: &TlsMaterial) {
     let mut asked = ASKED.subscribe();
     // The sender is never dropped.

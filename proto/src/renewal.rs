@@ -1,12 +1,15 @@
-//! A party's certificate renews itself: at two thirds of its life the running program asks for one
-//! of a new key over the still valid one, writes both so that a crash at any moment leaves a pair
-//! that fits, and shows it from then on.
+//! Automatic certificate renewal.
+//!
+//! After two thirds of a certificate's lifetime, the process authenticates with it to request a
+//! certificate for a new key. It writes both files so that a crash at any point leaves a matching
+//! pair, and then uses the new certificate.
 //!
 //! ```text
-//! KEY.next            the new key, before it is asked for
-//! CERTIFICATE.next    its certificate, before it takes the old one's place
+//! KEY.next            the new key, written before the request is sent
+//! CERTIFICATE.next    its certificate, before it replaces the old one
 //! ```
-//! The certificate is replaced first: where it does not fit the key, the key beside it does.
+//!
+//! The certificate is replaced first. If it does not match the key, it matches `KEY.next`.
 
 use std::fs::File;
 use std::future::Future;
@@ -28,15 +31,18 @@ use crate::tls::{TlsFiles, TlsMaterial};
 use crate::v1;
 use crate::v1::enrolment_client::EnrolmentClient;
 
-/// Looked at least this often whether it is time: clocks are set, and machines sleep.
+/// Maximum interval between renewal checks, because the clock can be changed and the machine can be
+/// suspended.
 const LOOK_MAX: Duration = Duration::from_secs(600);
 const LOOK_MIN: Duration = Duration::from_millis(500);
 const DELAY_MIN: Duration = Duration::from_millis(500);
 const DELAY_MAX: Duration = Duration::from_secs(600);
 
-/// Keeps the certificate renewed, and the roots that are trusted those of the fleet, until dropped.
-/// `ask` has a request (PKCS#10, DER) certified and gives the chain as PEM text; `look` tells what the
-/// fleet says of its authorities, `None` where it has none of its own.
+/// Keeps the certificate renewed and the trusted roots in sync with the fleet's CA. Runs until
+/// dropped.
+///
+/// `ask` submits a certificate signing request (PKCS#10, DER) and returns the PEM chain. `look`
+/// returns the fleet's CAs, or `None` if the fleet uses an external CA.
 pub async fn keep<F, Fut, L, Look>(env: &Env, files: &TlsFiles, tls: &TlsMaterial, ask: F, look: L)
 where
     F: Fn(Vec<u8>) -> Fut,
@@ -63,7 +69,7 @@ where
         let facts = tls.facts();
         let left_ms = facts.renews().millis_since(env.clock.now());
         if left_ms > 0 && !is_behind {
-            // Those that end soon are looked after more often.
+            // Check short-lived certificates more often.
             let look = Duration::from_millis(facts.ends.millis_since(facts.made) / 12);
             let look = look.clamp(LOOK_MIN, LOOK_MAX);
             pause(tls, Duration::from_millis(left_ms).min(look)).await;
@@ -79,7 +85,7 @@ where
                     authority = tls.facts().authority,
                     "certificate renewed"
                 );
-                // A coordinator that has nothing newer itself is not asked again at once.
+                // Avoid a busy loop if the coordinator does not have the new CA yet.
                 if is_behind && tls.facts().authority == facts.authority {
                     tokio::time::sleep(LOOK_MIN).await;
                 }
@@ -92,7 +98,8 @@ where
     }
 }
 
-/// Waits so long, and no longer once somebody put another certificate there: that one may end much sooner.
+/// Sleeps for `time` or until the certificate is replaced externally, because the replacement may
+/// expire much sooner.
 async fn pause(tls: &TlsMaterial, time: Duration) {
     tokio::select! {
         () = tokio::time::sleep(time) => {}
@@ -100,19 +107,20 @@ async fn pause(tls: &TlsMaterial, time: Duration) {
     }
 }
 
-/// Trusts from now on whom the fleet's authorities lead to from those trusted before, on the disk
-/// first; and says whether the certificate is of an older authority than the newest one.
+/// Updates the trusted roots by following the fleet's CA links from the currently trusted ones, and
+/// writes them to disk before using them. Returns `true` if the certificate was issued by an older
+/// CA than the newest.
 ///
 /// # Errors
-/// `UNAUTHENTICATED` when no trusted root leads to the newest; when the file cannot be written. Then
-/// nothing changes.
+/// Fails with `UNAUTHENTICATED` if no trusted root leads to the newest one, or if the file cannot
+/// be written. Nothing changes on failure.
 pub async fn follow_authority(
     env: &Env,
     files: &TlsFiles,
     tls: &TlsMaterial,
     said: &Authorities,
 ) -> Result<bool, ApiError> {
-    // The first authority is who it is: there is nobody to follow.
+    // The first CA has no predecessor, so there are no links to follow.
     if said.number == 0 {
         return Ok(false);
     }
@@ -132,14 +140,11 @@ pub async fn follow_authority(
     Ok(tls.facts().authority < said.number)
 }
 
-/// What the fleet says of its certificate authorities; `None` where it has none of its own.
-///
-/// # Errors
-/// When the fleet does not answer.
+/// Fetches the fleet's CAs. Returns `None` if the fleet uses an external CA.
 pub async fn look(client: &FleetClient) -> Result<Option<Authorities>, ApiError> {
     let said = client
         .call("fetching the CA", |channel| async move {
-            // Who has not moved on is of no interest here.
+            // The list of principals that still use the previous CA is not needed here.
             let request = v1::GetAuthorityRequest { page_size: 1, ..Default::default() };
             EnrolmentClient::new(channel).get_authority(request).await
         })
@@ -147,10 +152,7 @@ pub async fn look(client: &FleetClient) -> Result<Option<Authorities>, ApiError>
     Ok((!said.root.is_empty()).then(|| said.into()))
 }
 
-/// Has the fleet certify a new key of whoever the client is.
-///
-/// # Errors
-/// What the fleet refuses.
+/// Requests a certificate for a new key under the client's current identity.
 pub async fn ask(client: &FleetClient, request: Vec<u8>) -> Result<String, ApiError> {
     let request = v1::RenewCertificateRequest { request: request.into() };
     let renewed = client
@@ -171,11 +173,11 @@ fn delays() -> ExponentialBackoff {
         .build()
 }
 
-/// Renews it now.
+/// Renews the certificate immediately.
 ///
 /// # Errors
-/// What the fleet refuses; when what it gives is not this party's, or a file cannot be written. The
-/// old certificate stays in use.
+/// Fails if the fleet rejects the request, the new certificate is not for this principal, or a file
+/// cannot be written. The old certificate then stays in use.
 pub async fn once<F, Fut>(
     env: &Env,
     files: &TlsFiles,
@@ -191,7 +193,7 @@ where
     let at = files.clone();
     let key = env.blocking("next-key", move || at.next_key()).await.map_err(panicked)??;
     let chain = ask(key.request()?).await?;
-    // Nothing that is no good takes the place of what is.
+    // Validate the new certificate before replacing the working one.
     let renewed = tls.certified(&chain, &key)?;
     let at = files.clone();
     env.blocking("renew", move || at.replace(&chain)).await.map_err(panicked)??;
@@ -204,15 +206,12 @@ impl TlsFiles {
         beside(&self.key)
     }
 
-    /// The key to be certified next: one that an interrupted try left, or a new one, on the disk
-    /// before it is used.
-    ///
-    /// # Errors
-    /// When it cannot be read or written.
+    /// Returns the key for the next certificate: the one left by an interrupted attempt, or a new
+    /// one. It is on disk when this returns.
     pub fn next_key(&self) -> Result<PrivateKey, ApiError> {
         let path = self.key_next();
         match std::fs::read_to_string(&path).map(Zeroizing::new) {
-            // Half a key is none.
+            // Discard a partially written key.
             Ok(text) => match PrivateKey::from_pem(&text) {
                 Ok(key) => return Ok(key),
                 Err(_) => std::fs::remove_file(&path).map_err(|error| failed(&path, &error))?,
@@ -225,44 +224,32 @@ impl TlsFiles {
         Ok(key)
     }
 
-    /// Makes this key the next one.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Durably stores `key` as the key for the next certificate.
     pub fn write_next_key(&self, key: &PrivateKey) -> Result<(), ApiError> {
         let path = write_beside(&self.key, key.to_pem().as_bytes())?;
         sync_parent(&path)
     }
 
-    /// Puts a certificate of [`TlsFiles::next_key`] and that key in the place of the old ones,
-    /// durable when this returns.
-    ///
-    /// # Errors
-    /// When a file cannot be written; then the old pair or the new one is whole.
+    /// Durably replaces the certificate with `chain` and the key with [`TlsFiles::next_key`]. On
+    /// failure, either the old or the new pair is intact.
     pub fn replace(&self, chain: &str) -> Result<(), ApiError> {
         let next = write_beside(&self.certificate, chain.as_bytes())?;
         rename(&next, &self.certificate)?;
         self.adopt_next_key()
     }
 
-    /// Trusts these roots (DER) and no others, durable when this returns.
-    ///
-    /// # Errors
-    /// When the file cannot be written; then the old one is whole.
+    /// Durably replaces the trusted roots (DER). On failure, the old file is intact.
     pub fn replace_ca(&self, roots: &[Vec<u8>]) -> Result<(), ApiError> {
         let text: String = roots.iter().map(|root| certificate_pem(root)).collect();
         write_whole(&self.ca, text.as_bytes())
     }
 
-    /// Finishes [`TlsFiles::replace`] that was interrupted after its first half.
-    ///
-    /// # Errors
-    /// When the file cannot be renamed.
+    /// Completes a [`TlsFiles::replace`] that was interrupted after replacing the certificate.
     pub fn adopt_next_key(&self) -> Result<(), ApiError> {
         rename(&self.key_next(), &self.key)
     }
 
-    /// The key that an interrupted renewal left, as PEM text.
+    /// Returns the PEM key left by an interrupted renewal.
     #[must_use]
     pub fn left_key(&self) -> Option<Zeroizing<Vec<u8>>> {
         std::fs::read(self.key_next()).ok().map(Zeroizing::new)
@@ -275,21 +262,19 @@ fn beside(path: &Path) -> PathBuf {
     path.with_file_name(name)
 }
 
-/// Writes a file that only its owner may read, whole or not at all, durable when this returns. It
-/// belongs to whom the one before belonged.
-///
-/// # Errors
-/// When it cannot be written; then what was there is as it was.
+/// Atomically and durably writes a file with mode 0600, preserving the previous file's owner. On
+/// failure, the previous file is intact.
 pub fn write_whole(path: &Path, content: &[u8]) -> Result<(), ApiError> {
     let next = write_beside(path, content)?;
     rename(&next, path)
 }
 
-/// Writes what is to take the place of `path`, for its owner only.
+/// Writes the replacement for `path` next to it, with mode 0600.
 fn write_beside(path: &Path, content: &[u8]) -> Result<PathBuf, ApiError> {
     let next = beside(path);
     let write = || {
-        // Always a new file: root writes through no link that the directory's owner may have laid.
+        // Always create a new file, so that root does not write through a symlink planted by the
+        // directory's owner.
         match std::fs::remove_file(&next) {
             Err(error) if error.kind() != ErrorKind::NotFound => return Err(error),
             Ok(()) | Err(_) => {}
@@ -304,7 +289,8 @@ fn write_beside(path: &Path, content: &[u8]) -> Result<PathBuf, ApiError> {
     Ok(next)
 }
 
-/// What root renews is read by a service that runs as another user.
+/// Copies the previous file's owner, because root may renew files for a service that runs as
+/// another user.
 fn give_to_owner_of(before: &Path, file: &File) -> std::io::Result<()> {
     let owner = match std::fs::metadata(before) {
         Ok(found) => (found.uid(), found.gid()),
@@ -316,7 +302,8 @@ fn give_to_owner_of(before: &Path, file: &File) -> std::io::Result<()> {
         return Ok(());
     }
     match fchown(file, Some(owner.0), Some(owner.1)) {
-        // Only root may give files away. Who else renews here is who reads them.
+        // Only root can change a file's owner. Any other user who renews the files is also their
+        // reader.
         Err(error) if error.kind() == ErrorKind::PermissionDenied && new.uid() != 0 => Ok(()),
         done => done,
     }

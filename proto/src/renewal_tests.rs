@@ -1,3 +1,5 @@
+//! Tests for certificate renewal and crash-safe replacement of the TLS files.
+
 use std::cell::RefCell;
 use std::os::unix::fs::{PermissionsExt, chown, symlink};
 
@@ -93,7 +95,7 @@ async fn a_certificate_that_somebody_else_put_there_is_renewed_in_its_own_time()
         asked.set(asked.get() + 1);
         std::future::ready(Ok(place.sign(&request, 1)))
     };
-    // It lasts, and is looked after each 50 seconds.
+    // This certificate is long-lived, so it is checked only every 50 seconds.
     once(&env, &place.files, &tls, &ask).await.unwrap();
     let kept = keep(&env, &place.files, &tls, ask, || std::future::ready(Ok(None)));
     let replaced = async {
@@ -154,14 +156,14 @@ async fn a_renewal_cut_off_at_any_moment_leaves_a_pair_that_fits() {
         }
         let after = place.files.load().unwrap().certificate();
         assert_eq!(after != before, cut >= 2, "{cut}");
-        // And the next one goes on from there.
+        // The next renewal succeeds from that state.
         let tls = place.files.load().unwrap();
         let ask = |request: Vec<u8>| std::future::ready(Ok(place.sign(&request, 1)));
         once(&Env::system(), &place.files, &tls, &ask).await.unwrap();
         assert_eq!(place.files.load().unwrap().certificate(), tls.certificate());
         assert_eq!(place.names(), ["ca", "crt", "key"], "{cut}");
     }
-    // Half a key that a full disk left is no key.
+    // A partial key left by a full disk is discarded.
     let place = Place::new();
     std::fs::write(place.files.key_next(), "-----BEGIN").unwrap();
     place.files.next_key().unwrap();
@@ -172,7 +174,7 @@ async fn what_is_renewed_belongs_to_whom_the_one_before_belonged() {
     let place = Place::new();
     let owner = |path: &Path| path.metadata().map(|found| (found.uid(), found.gid())).unwrap();
     let all = [&place.files.ca, &place.files.certificate, &place.files.key];
-    // Only root can make files of somebody else; all others renew their own.
+    // Only root can create files for another user. Other users renew their own.
     let is_root = owner(place.directory.path()).0 == 0;
     let expected = if is_root { (4711, 4712) } else { owner(&place.files.key) };
     if is_root {

@@ -1,5 +1,5 @@
-//! When something is due: a cron pattern in a time zone, for the coordinators' snapshots and the
-//! agents' backups. Asks no clock.
+//! Cron schedules with time zones, for coordinator snapshots and agent backups. This module never
+//! reads the clock.
 
 use croner::Cron;
 use croner::parser::{CronParser, Seconds};
@@ -7,7 +7,7 @@ use jiff::tz::TimeZone;
 use jiff::{Timestamp, Zoned};
 use proto_types::LogTime;
 
-/// How a pattern is written, for whoever wrote another one.
+/// The syntax hint appended to errors about a pattern.
 const WRITE: &str = "use five cron fields (minute hour day month weekday), such as \"30 2 * * *\"";
 
 /// A cron pattern in a time zone.
@@ -18,11 +18,12 @@ pub struct Schedule {
 }
 
 impl Schedule {
-    /// Reads a pattern of five fields and the name of a zone. A sixth field, in front and for seconds, is
-    /// taken where nobody can have meant five.
+    /// Parses a five-field cron pattern and a time zone name. A sixth, leading field for seconds is
+    /// accepted only if the pattern cannot be a mistyped five-field one.
     ///
     /// # Errors
-    /// Which of the two is wrong, and how to write it; also a pattern that never comes due.
+    /// Returns a message that names the invalid setting and its expected format. A pattern that
+    /// never matches is also rejected.
     pub fn parse(pattern: &str, zone: &str) -> Result<Self, String> {
         let parser = CronParser::builder().seconds(Seconds::Optional).build();
         let refused = |what: &str| format!("schedule: {pattern:?}: {what}; {WRITE}");
@@ -53,7 +54,7 @@ impl Schedule {
         }
     }
 
-    /// The next times after `now`, for people: a pattern says less than they do.
+    /// Formats the next few run times after `now`, which are easier to check than the pattern.
     #[must_use]
     pub fn told(&self, now: LogTime) -> String {
         let times = std::iter::successors(self.next(now), |time| self.next(*time)).take(TOLD);
@@ -62,14 +63,14 @@ impl Schedule {
         told.collect::<Vec<_>>().join(", ")
     }
 
-    /// The last time at or before `now` that it names; `None` where there is none.
+    /// Returns the last scheduled time at or before `now`, if any.
     #[must_use]
     pub fn last(&self, now: LogTime) -> Option<LogTime> {
         let last = self.cron.find_previous_occurrence(&self.zoned(now)?, true).ok()?;
         millis(&last)
     }
 
-    /// The first time after `now` that it names; `None` where there is none.
+    /// Returns the first scheduled time after `now`, if any.
     #[must_use]
     pub fn next(&self, now: LogTime) -> Option<LogTime> {
         let next = self.cron.find_next_occurrence(&self.zoned(now)?, false).ok()?;
@@ -82,15 +83,16 @@ impl Schedule {
     }
 }
 
-/// So many times are told.
+/// Number of upcoming run times to display.
 const TOLD: usize = 3;
 
-/// How many values the fields have: minute, hour, day, month, weekday.
+/// Number of possible values for each field: minute, hour, day, month and weekday.
 const VALUES: [u32; 5] = [60, 24, 31, 12, 7];
 
-/// A step that leads out of its field: `*/90` for minutes comes due each hour, for each begins anew.
+/// Describes a step that exceeds its field's range. For example, `*/90` for minutes would run every
+/// hour, because counting restarts each hour.
 fn wide_step(fields: &[&str]) -> Option<String> {
-    // In front of five there are seconds, as many as minutes.
+    // A leading seconds field has as many values as the minutes field.
     let values = VALUES[..1].iter().filter(|_| fields.len() > 5).chain(&VALUES);
     fields.iter().zip(values).find_map(|(field, values)| {
         let steps = field.split(',').filter_map(|part| part.split_once('/')?.1.parse::<u32>().ok());
@@ -102,9 +104,12 @@ fn wide_step(fields: &[&str]) -> Option<String> {
     })
 }
 
-/// Whether a pattern of more than five fields must begin with seconds: it names the first of them and an hour
-/// (`0 30 2 * * *`), or it is for every few seconds and nothing else (`*/5 * * * * *`). In `30 2 * * * *`
-/// and `30 2 1 * * *` somebody wrote half past two, and a field too many. A seventh, for years, would end one day.
+/// Returns `true` if a pattern with more than five fields unambiguously starts with seconds. It
+/// must either specify second 0 and an hour (`0 30 2 * * *`), or only an interval in seconds
+/// (`*/5 * * * * *`).
+///
+/// `30 2 * * * *` and `30 2 1 * * *` most likely mean 02:30 with one field too many. A seventh
+/// field must be a wildcard, because a schedule limited to certain years would eventually stop.
 fn names_seconds(fields: &[&str]) -> bool {
     let is_any = |field: &&str| matches!(*field, "*" | "?");
     let names_hour = fields[0].bytes().all(|b| b == b'0') && !is_any(&fields[2]);
@@ -131,7 +136,7 @@ mod tests {
         for (now, last, next) in [
             ("2026-07-01T12:00:00Z", "2026-07-01T00:30:00Z", "2026-07-02T00:30:00Z"),
             ("2026-12-01T12:00:00Z", "2026-12-01T01:30:00Z", "2026-12-02T01:30:00Z"),
-            // At its very minute it is due, and the next one is tomorrow's.
+            // At the exact scheduled time, the last run is now and the next is tomorrow.
             ("2026-12-01T01:30:00Z", "2026-12-01T01:30:00Z", "2026-12-02T01:30:00Z"),
         ] {
             assert_eq!(zoned.last(at(now)), Some(at(last)), "{now}");
@@ -167,7 +172,7 @@ mod tests {
             ("@daily", DAY),
             (" 30  2 * * 1-5 ", 3 * DAY),
             ("0 0 29 2 *", 4 * 365 * DAY + DAY),
-            // With seconds, where nothing else can be meant.
+            // Patterns with an unambiguous seconds field.
             ("0 30 2 * * *", DAY),
             ("0 0 */6 * * *", 6 * 3600),
             ("*/2 * * * * *", 2),

@@ -1,14 +1,14 @@
-//! Whether something that happens again and again is worth a line of the log: when it begins, and then now and
-//! then, with how often it happened.
+//! Rate limiting for repeated log messages. The first occurrence is logged, and later ones are
+//! logged periodically with a count.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-/// Between two lines.
+/// Minimum interval between log messages for one key.
 const EVERY: Duration = Duration::from_secs(60);
 
-/// Of one thing that happens, to each of a few `K`.
+/// Throttles one kind of log message, separately for each key `K`. The set of keys must be small.
 #[derive(Debug)]
 pub struct Seldom<K = ()>(Mutex<BTreeMap<K, Counted>>);
 
@@ -25,13 +25,13 @@ impl<K: Ord> Default for Seldom<K> {
 }
 
 impl<K: Ord> Seldom<K> {
-    /// Of what has not happened yet.
     #[must_use]
     pub const fn new() -> Self {
         Self(Mutex::new(BTreeMap::new()))
     }
 
-    /// Notes that it happened to this one. How often it did since the last line of it, if one is due.
+    /// Records an occurrence for the key. If a message is due, returns the number of occurrences
+    /// since the last one.
     pub fn due(&self, of: K) -> Option<u64> {
         self.due_at(of, Instant::now())
     }

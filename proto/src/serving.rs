@@ -1,5 +1,5 @@
-//! Accepts connections, as many as there may be, with TLS under a certificate that may be renewed
-//! meanwhile: each handshake shows the newest.
+//! Server-side connection limits and TLS handshakes. The certificate can be renewed at runtime, and
+//! each handshake presents the current one.
 
 use std::collections::HashMap;
 use std::io;
@@ -15,22 +15,24 @@ use tokio_rustls::server::TlsStream;
 use crate::env::Connection;
 use crate::identity::{Identity, Party};
 
-/// For the handshake: who connects and says nothing holds no socket for longer.
+/// TLS handshake timeout, which limits how long an idle client can hold a socket.
 const HANDSHAKE: Duration = Duration::from_secs(10);
-/// Handshakes at one time. Less would let a few who say nothing keep everybody out; what bounds them
-/// is the number of sockets.
+/// Maximum number of concurrent handshakes. A lower limit would let a few idle clients block all
+/// others. The connection limits are the effective bound.
 const HANDSHAKES: usize = 1 << 16;
 
-/// How many connections are held at one time, from the first byte of the handshake on.
+/// Limits on concurrent connections, counted from the start of the handshake.
 #[derive(Debug, Clone, Copy)]
 pub struct Doors {
-    /// Of everybody.
+    /// Maximum number of connections in total.
     pub all: usize,
-    /// Of one address; of IPv6, one network of 64 bits, which is what one party is given.
+    /// Maximum number of connections per IP address. An IPv6 /64 network counts as one address,
+    /// because one client typically has a whole /64.
     pub of_one_address: usize,
 }
 
-/// Connections that agents leave to coordinators and operators, where there may be many.
+/// Number of connections reserved for coordinators and users. At most half of the total is
+/// reserved.
 const NOT_FOR_AGENTS: usize = 64;
 
 #[derive(Debug, Default)]
@@ -40,20 +42,20 @@ struct Inside {
     by_address: HashMap<IpAddr, usize>,
 }
 
-/// The connections that are held now. Clones are the same.
+/// Tracks the open connections. Clones share the counters.
 #[derive(Debug, Clone, Default)]
 pub struct Held(Arc<Mutex<Inside>>);
 
-/// How many of the connections that there may be are held.
+/// The usage of a connection limit.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Taken {
-    /// Held now.
+    /// Number of open connections.
     pub held: usize,
-    /// There may be.
+    /// Maximum number of connections.
     pub max: usize,
 }
 
-/// The place of one connection, given back on drop.
+/// A permit for one connection, released on drop.
 #[derive(Debug)]
 struct Place {
     inside: Arc<Mutex<Inside>>,
@@ -103,7 +105,7 @@ impl Drop for Place {
     }
 }
 
-/// The same of an agent's, among those that agents may have.
+/// A permit for one of the connections available to agents, released on drop.
 #[derive(Debug)]
 struct AgentPlace(Arc<Mutex<Inside>>);
 
@@ -132,12 +134,12 @@ fn is_agent(session: &ServerConnection) -> bool {
 }
 
 impl Doors {
-    /// How many of the connections may be agents'.
+    /// Returns the maximum number of agent connections.
     fn of_agents(self) -> usize {
         self.all - NOT_FOR_AGENTS.min(self.all / 2)
     }
 
-    /// How many are held of all connections, and of those that agents may have.
+    /// Returns the usage of the total limit and of the agent limit.
     #[must_use]
     pub fn taken(self, held: &Held) -> (Taken, Taken) {
         let now = lock(&held.0);
@@ -145,8 +147,8 @@ impl Doors {
         (Taken { held: now.all, max: self.all }, agents)
     }
 
-    /// Closes connections of agents that are too many, so that the other coordinators and operators always
-    /// find a place; agents have other coordinators to turn to.
+    /// Closes agent connections that exceed the agent limit, so that coordinators and users can
+    /// always connect. Agents can fail over to another coordinator.
     pub fn without_crowd(
         self,
         connections: impl Stream<Item = io::Result<TlsStream<Connection>>> + Send,
@@ -170,7 +172,8 @@ impl Doors {
         })
     }
 
-    /// The connections that find a place. The others are closed at once, and told to `refused`.
+    /// Yields the connections that are within the limits. The others are closed immediately and
+    /// reported to `refused`.
     pub fn admitted(
         self,
         connections: impl Stream<Item = io::Result<Connection>> + Send,
@@ -192,7 +195,7 @@ impl Doors {
     }
 }
 
-/// The connections whose handshake succeeded.
+/// Performs the TLS handshakes and yields the connections that complete one.
 pub fn secured(
     connections: impl Stream<Item = io::Result<Connection>> + Send,
     config: Arc<ServerConfig>,
@@ -235,7 +238,7 @@ mod tests {
         assert!(first.iter().all(Option::is_some));
         assert!(take("10.0.0.1").is_none());
         assert!(take("::ffff:10.0.0.1").is_none(), "the same address");
-        // Two addresses of one network are one party's.
+        // Two addresses in one /64 network count as one client.
         let second = [take("2001:db8::1"), take("2001:db8::2")];
         assert!(second.iter().all(Option::is_some));
         assert!(take("10.0.0.2").is_none(), "all places are taken");

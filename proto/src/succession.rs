@@ -1,30 +1,33 @@
-//! How trust moves from one root to the next: by the word of the one before, and by nothing that a
-//! coordinator says. That word is a certificate of the new root's key, signed by the old root (a
-//! *link*); it also lets those who know the old root only check chains below the new one.
+//! Client-side verification of a CA rotation.
+//!
+//! Trust moves to a new root only through a *link*: a certificate for the new root's key, signed by
+//! the old root. A coordinator's claim alone is never enough. The link also lets clients that trust
+//! only the old root verify chains under the new one.
 
 use crate::authority::is_link;
 use crate::error::ApiError;
 use crate::v1;
 
-/// What the fleet says of its certificate authorities.
+/// The current and previous CAs, as reported by the fleet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authorities {
-    /// Number of the newest; 0: it is the first one.
+    /// Number of the newest CA, starting at 0.
     pub number: u32,
-    /// Certificate of its root (DER).
+    /// The newest CA's root certificate (DER).
     pub root: Vec<u8>,
-    /// Those before it, oldest first.
+    /// The previous CAs, oldest first.
     pub former: Vec<FormerRoot>,
 }
 
-/// A root that another one followed.
+/// The root of a CA that has been replaced.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FormerRoot {
-    /// Its certificate (DER).
+    /// The root certificate (DER).
     pub certificate: Vec<u8>,
-    /// The next root's key, certified by this one (DER); empty where the root stayed.
+    /// Certificate (DER) for the next root's key, signed by this root. Empty if the root did not
+    /// change.
     pub link: Vec<u8>,
-    /// Whether nothing counts any more that it certified.
+    /// Whether the CA is retired, so that its certificates are no longer accepted.
     pub ended: bool,
 }
 
@@ -39,11 +42,13 @@ impl From<v1::GetAuthorityResponse> for Authorities {
     }
 }
 
-/// Whom somebody who trusts `trusted` is to trust from now on, the newest root first: that one, and the
-/// one before for as long as it counts. Nobody is believed who was not named by one who is.
+/// Returns the roots that a client that trusts `trusted` should trust from now on: the newest root,
+/// followed by previous roots that are not retired. A root is accepted only if it is already
+/// trusted or is linked from an accepted root.
 ///
 /// # Errors
-/// `UNAUTHENTICATED` when no trusted root leads to the newest one: whoever says so may be an impostor.
+/// Fails with `UNAUTHENTICATED` if no trusted root leads to the newest one. The server may be an
+/// impostor.
 pub fn follow(trusted: &[Vec<u8>], said: &Authorities) -> Result<Vec<Vec<u8>>, ApiError> {
     let roots: Vec<&Vec<u8>> =
         said.former.iter().map(|former| &former.certificate).chain([&said.root]).collect();

@@ -1,3 +1,5 @@
+//! Tests for moving trust to a new root during a CA rotation.
+
 use std::time::Duration;
 
 use proto_types::env::SystemRandom;
@@ -41,7 +43,7 @@ fn invariant_k3_trust_moves_only_by_the_word_of_the_root_before() {
         former: vec![former(&first, link, ended)],
     };
     let trusted = [der(&first)];
-    // Both count while they overlap, then the new one alone.
+    // Both roots are trusted during the overlap, and only the new one afterwards.
     let overlaps = follow(&trusted, &said(link(&first, &second), &second, false));
     assert_eq!(overlaps.unwrap(), [der(&second), der(&first)]);
     let ended = follow(&trusted, &said(link(&first, &second), &second, true));
@@ -57,11 +59,11 @@ fn invariant_k3_trust_moves_only_by_the_word_of_the_root_before() {
         let refused = follow(&trusted, &forged).unwrap_err();
         assert_eq!(refused.code(), Code::Unauthenticated, "{what}");
     }
-    // A certificate of the right name and key, from a stranger.
+    // A link with the right name and key, but signed by an untrusted root.
     let impostor = said(link(&stranger, &second), &second, false);
     assert!(follow(&trusted, &impostor).is_err());
 
-    // Who slept through one succession goes by both words.
+    // A client that missed one rotation follows both links.
     let both = Authorities {
         number: 2,
         root: der(&third),
@@ -110,7 +112,7 @@ fn certificates_below_the_new_root_count_for_who_knows_either() {
     assert!(is_trusted(&old, vec![der(&second), der(&first)]), "and not while both count");
     let leaf = certificates_of(new.as_bytes()).unwrap().remove(0);
     assert_eq!(crate::authority::Facts::of(&leaf).unwrap().authority, 1);
-    // It comes back from its files.
+    // The intermediate can be reloaded from its files.
     let again =
         crate::authority::Intermediate::from_pem(after.chain().as_bytes(), &after.key().to_pem());
     assert_eq!(again.unwrap().root(), second.certificate());

@@ -1,4 +1,5 @@
-//! Mutual TLS between all parts: one certificate, its key, and the fleet's CA, from PEM files.
+//! mTLS configuration for all components, loaded from PEM files: a certificate, its key and the
+//! fleet's CA.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, PoisonError, RwLock};
@@ -22,33 +23,33 @@ use crate::input_file::InputLimit;
 use crate::pinned::PinnedRoot;
 use crate::trust::Trust;
 
-/// Where the PEM files are.
+/// Paths of the PEM files for mTLS.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct TlsFiles {
     /// The fleet's CA certificate.
     pub ca: PathBuf,
-    /// This party's certificate.
+    /// This principal's certificate.
     pub certificate: PathBuf,
-    /// Its private key.
+    /// The certificate's private key.
     pub key: PathBuf,
 }
 
-/// Certificate, key and CA, read and understood. All may be replaced while they are used.
+/// The parsed certificate, key and trusted roots. Each can be replaced while in use.
 pub struct TlsMaterial {
     trust: Arc<Trust>,
     own: Arc<OwnCertificate>,
     identity: Identity,
     client: ClientTls,
-    /// Told by [`TlsMaterial::take_over`].
+    /// Notified by [`TlsMaterial::take_over`].
     taken_over: Notify,
 }
 
-/// What this party shows from its next handshake on.
+/// The certificate to present in new handshakes.
 #[derive(Debug)]
 struct OwnCertificate(RwLock<Renewed>);
 
-/// A certificate with its key, ready to be shown.
+/// A parsed certificate chain and key, ready for use in a handshake.
 #[derive(Debug, Clone)]
 pub struct Renewed {
     certified: Arc<CertifiedKey>,
@@ -76,7 +77,8 @@ impl ResolvesServerCert for OwnCertificate {
     }
 }
 
-/// What a client of a fleet's coordinators shows, whom it trusts, and the name it expects.
+/// TLS settings for a client of the coordinators: its certificate, the trusted roots and the
+/// expected server name.
 #[derive(Clone)]
 pub struct ClientTls {
     pub(crate) config: Arc<rustls::ClientConfig>,
@@ -84,11 +86,12 @@ pub struct ClientTls {
 }
 
 impl ClientTls {
-    /// Trusts the CA of `ca_pem`, expects a coordinator of `fleet`, and shows `certificate_pem`
-    /// with its `key_pem` where they are given.
+    /// Creates settings that trust the CA in `ca_pem` and expect a coordinator of `fleet`. `own` is
+    /// the optional client certificate and key, both as PEM.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` when something is not PEM, or the key is not the certificate's.
+    /// Fails with `UNAUTHENTICATED` if an input is not valid PEM or the key does not match the
+    /// certificate.
     pub fn new(
         ca_pem: &[u8],
         own: Option<(&[u8], &[u8])>,
@@ -111,17 +114,14 @@ impl ClientTls {
             None => builder.with_no_client_auth(),
             Some(own) => builder.with_client_cert_resolver(own),
         };
-        // A resumed session is that of the certificate of before.
+        // A resumed session would keep using the previous certificate.
         config.resumption = Resumption::disabled();
         config.alpn_protocols = vec![b"h2".to_vec()];
         Ok(Self { config: Arc::new(config), server: server_name(fleet)? })
     }
 
-    /// Trusts whatever coordinator of `fleet` is certified below the root certificate with this
-    /// SHA-256, which must be in the chain it shows; shows no certificate.
-    ///
-    /// # Errors
-    /// None that a fleet's id can cause.
+    /// Creates settings that trust any coordinator of `fleet` whose chain includes and verifies
+    /// against the root certificate with this SHA-256. No client certificate is sent.
     pub fn pinned(pin: [u8; 32], fleet: FleetId) -> Result<Self, ApiError> {
         let mut config = rustls::ClientConfig::builder()
             .dangerous()
@@ -172,14 +172,14 @@ fn server_name(fleet: FleetId) -> Result<ServerName<'static>, ApiError> {
         .map_err(|error| ApiError::new(Code::Internal, error.to_string()))
 }
 
-/// Makes ring the process's TLS provider. Call once, first thing in `main`.
+/// Installs ring as the process's TLS crypto provider. Call it at the start of `main`.
 pub fn install_crypto_provider() {
-    // A second call finds it installed, which is what was wanted.
+    // This fails only if a provider is already installed.
     let _ = rustls::crypto::ring::default_provider().install_default();
 }
 
 impl TlsFiles {
-    /// The same files with relative paths taken from `directory`.
+    /// Resolves relative paths against `directory`.
     #[must_use]
     pub fn relative_to(&self, directory: &Path) -> Self {
         Self {
@@ -189,11 +189,10 @@ impl TlsFiles {
         }
     }
 
-    /// Reads all three.
+    /// Loads the CA, certificate and key.
     ///
     /// # Errors
-    /// When a file cannot be read or holds no PEM certificate of a strongroom party; names the
-    /// file.
+    /// Fails if a file cannot be read or the certificate has no strongroom identity.
     pub fn load(&self) -> Result<TlsMaterial, ApiError> {
         let read = |path: &Path, what: &str| {
             let bytes = InputLimit::PEM.read(path).map_err(|error| {
@@ -215,7 +214,8 @@ impl TlsFiles {
         let (ca_pem, key_pem) = (read(&self.ca, "ca")?, read(&self.key, "key")?);
         let own = match certified(&certificate_pem, &key_pem) {
             Ok(own) => own,
-            // A renewal was interrupted between certificate and key.
+            // A renewal may have been interrupted after replacing the certificate but before
+            // replacing the key.
             Err(error) => match self.left_key().map(|key| certified(&certificate_pem, &key)) {
                 Some(Ok(own)) => {
                     self.adopt_next_key()?;
@@ -235,7 +235,7 @@ impl TlsFiles {
 }
 
 impl TlsMaterial {
-    /// Who this certificate says we are.
+    /// Returns the identity in the certificate.
     #[must_use]
     pub const fn identity(&self) -> &Identity {
         &self.identity
@@ -247,23 +247,20 @@ impl TlsMaterial {
         Ok(Self { trust, own, identity, client, taken_over: Notify::new() })
     }
 
-    /// When its certificate was made and ends.
+    /// Returns the current certificate's metadata, such as its issue time and expiry.
     #[must_use]
     pub fn facts(&self) -> Facts {
         self.own.now().facts
     }
 
-    /// Its certificate, DER.
+    /// Returns the current certificate (DER).
     #[must_use]
     pub fn certificate(&self) -> Vec<u8> {
         self.own.now().certified.cert.first().map(|der| der.to_vec()).unwrap_or_default()
     }
 
-    /// A certificate that may take the place of this one: of the same party, for this key, trusted
-    /// now.
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED` when it is anything else.
+    /// Validates a replacement certificate. Fails with `UNAUTHENTICATED` unless it has the same
+    /// identity, matches `key` and is currently trusted.
     pub fn certified(&self, chain: &str, key: &PrivateKey) -> Result<Renewed, ApiError> {
         let renewed = certified(chain.as_bytes(), key.to_pem().as_bytes())?;
         let all = certificates_of(chain.as_bytes())?;
@@ -275,34 +272,37 @@ impl TlsMaterial {
         Ok(renewed)
     }
 
-    /// The roots that are trusted (DER), the newest first.
+    /// Returns the trusted roots (DER), newest first.
     #[must_use]
     pub fn trusted(&self) -> Vec<Vec<u8>> {
         self.trust.roots()
     }
 
-    /// Trusts these roots (DER) and no others, in every handshake from now on.
+    /// Replaces the trusted roots (DER) for new handshakes.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` when there is none, or one is no certificate; then nothing changes.
+    /// Fails with `UNAUTHENTICATED`, and changes nothing, if `roots` is empty or contains an
+    /// invalid certificate.
     pub fn trust_from_now_on(&self, roots: Vec<Vec<u8>>) -> Result<(), ApiError> {
         self.trust.change(roots)
     }
 
-    /// Shows it in every handshake from now on; connections that are open stay as they are.
+    /// Presents this certificate in new handshakes. Open connections are not affected.
     pub fn use_from_now_on(&self, renewed: Renewed) {
         *self.own.0.write().unwrap_or_else(PoisonError::into_inner) = renewed;
     }
 
-    /// Waits until somebody else's certificate was taken over, since this was last asked. For whoever renews it.
+    /// Waits until the certificate has been replaced externally since the last call. Used by the
+    /// renewal loop.
     pub(crate) async fn taken_over(&self) {
         self.taken_over.notified().await;
     }
 
-    /// Shows what `other` shows and trusts whom it trusts, from now on. Whether that is anything else than before.
+    /// Adopts the certificate and trusted roots of `other`. Returns `true` if anything changed.
     ///
     /// # Errors
-    /// `UNAUTHENTICATED` when it is of another party, or not valid now; then nothing changes.
+    /// Fails with `UNAUTHENTICATED`, and changes nothing, if the certificate has a different
+    /// identity or is not currently valid.
     pub fn take_over(&self, other: &Self) -> Result<bool, ApiError> {
         let new = other.own.now();
         let chain = &new.certified.cert;
@@ -320,23 +320,22 @@ impl TlsMaterial {
         Ok(true)
     }
 
-    /// For a server that takes only clients of the same CA, or such as show no certificate: those
-    /// get a word, and from nobody but the service that lets parties in more than that.
-    ///
-    /// # Errors
-    /// When there is nothing to verify clients by.
+    /// Returns a server config that accepts clients with a certificate from the same CA, and
+    /// clients without a certificate. The latter can use only the `Join` service and get an error
+    /// from all others.
     pub fn server(&self) -> Result<Arc<rustls::ServerConfig>, ApiError> {
         let mut config = rustls::ServerConfig::builder()
             .with_client_cert_verifier(self.trust.clone())
             .with_cert_resolver(self.own.clone());
         config.alpn_protocols = vec![b"h2".to_vec()];
-        // Who was let in by a certificate shows it again each time: it may have ended.
+        // Disable session resumption, so that every connection presents its certificate again. It
+        // may have expired.
         config.session_storage = Arc::new(NoServerSessionStorage {});
         config.send_tls13_tickets = 0;
         Ok(Arc::new(config))
     }
 
-    /// For a client of this fleet's coordinators.
+    /// Returns the TLS settings for a client of this fleet's coordinators.
     #[must_use]
     pub fn client(&self) -> ClientTls {
         self.client.clone()

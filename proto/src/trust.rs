@@ -1,5 +1,6 @@
-//! Whom a party trusts: the roots of its fleet, which may be others from one handshake to the next.
-//! Certificates are checked by rustls's own verifiers, made anew for each set of roots.
+//! A rustls certificate verifier whose trusted roots can be replaced at runtime.
+//!
+//! Verification is delegated to rustls's own verifiers, which are rebuilt for each set of roots.
 
 use std::fmt;
 use std::sync::{Arc, PoisonError, RwLock};
@@ -14,7 +15,7 @@ use rustls::{DigitallySignedStruct, DistinguishedName, Error, RootCertStore, Sig
 
 use crate::error::ApiError;
 
-/// The roots of now, and the verifiers that go by them.
+/// The currently trusted roots and the verifiers built from them.
 pub(crate) struct Trust(RwLock<Now>);
 
 #[derive(Clone)]
@@ -58,25 +59,21 @@ fn provider() -> Arc<CryptoProvider> {
 }
 
 impl Trust {
-    /// Trusts what is below these roots (DER).
-    ///
-    /// # Errors
-    /// `UNAUTHENTICATED` when there is none, or one is no certificate.
+    /// Creates a verifier for these roots (DER). Fails with `UNAUTHENTICATED` if `roots` is empty
+    /// or contains an invalid certificate.
     pub(crate) fn of(roots: Vec<Vec<u8>>) -> Result<Arc<Self>, ApiError> {
         Now::of(roots).map(|now| Arc::new(Self(RwLock::new(now))))
     }
 
-    /// The same from here on, for handshakes to come.
-    ///
-    /// # Errors
-    /// As [`Trust::of`]; then nothing changes.
+    /// Replaces the roots for new handshakes. Fails like [`Trust::of`], in which case nothing
+    /// changes.
     pub(crate) fn change(&self, roots: Vec<Vec<u8>>) -> Result<(), ApiError> {
         let now = Now::of(roots)?;
         *self.0.write().unwrap_or_else(PoisonError::into_inner) = now;
         Ok(())
     }
 
-    /// The roots (DER), the newest first.
+    /// Returns the roots (DER), newest first.
     pub(crate) fn roots(&self) -> Vec<Vec<u8>> {
         self.now().roots
     }
@@ -123,12 +120,12 @@ impl ServerCertVerifier for Trust {
 }
 
 impl ClientCertVerifier for Trust {
-    /// Clients without a certificate get as far as the service that lets parties in.
+    /// Clients without a certificate must be able to reach the `Join` service.
     fn client_auth_mandatory(&self) -> bool {
         false
     }
 
-    /// Clients have one certificate each, and need no hint which to show.
+    /// Each client has only one certificate, so it needs no hint for choosing one.
     fn root_hint_subjects(&self) -> &[DistinguishedName] {
         &[]
     }

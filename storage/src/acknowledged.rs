@@ -1,5 +1,7 @@
-//! How far the logs of all coordinators are known to have reached: a few lines in a file of the data directory, by which
-//! a disk is noticed that was set back. The file is never synced, and may be deleted at any time.
+//! The `ACKNOWLEDGED` file, which records the log position that each coordinator is known to have
+//! reached, in order to detect a disk that was rolled back.
+//!
+//! The file is never synced and may be deleted at any time.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -11,22 +13,21 @@ use crate::disk::{self, Disk};
 
 const FILE: &str = "ACKNOWLEDGED";
 
-/// The last committed entry that a node is known to have had on its disk.
+/// The last committed log entry that a node is known to have stored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Mark {
-    /// By this start of it at the latest; 0: it does not tell its starts apart.
+    /// ID of the node's process start by which it had stored the entry. It is 0 if the node does
+    /// not report start IDs.
     pub start_id: u64,
-    /// The entry.
+    /// The entry's log index.
     pub log_index: u64,
 }
 
-/// By node.
+/// The mark of each node.
 pub type Marks = BTreeMap<NodeId, Mark>;
 
-/// The marks of a data directory. A line that is not as it was written is left out: it would shut a node out.
-///
-/// # Errors
-/// As the system reports it; absence is no error.
+/// Reads the marks of a data directory, which are empty if the file is missing. Lines with a wrong
+/// checksum are skipped, because a corrupt mark could lock a node out.
 pub fn read_marks(disk: &dyn Disk, dir: &Path) -> io::Result<Marks> {
     match disk::read_file(disk, &dir.join(FILE)) {
         Ok(content) => Ok(String::from_utf8_lossy(&content).lines().filter_map(parse).collect()),
@@ -35,10 +36,7 @@ pub fn read_marks(disk: &dyn Disk, dir: &Path) -> io::Result<Marks> {
     }
 }
 
-/// Replaces the marks.
-///
-/// # Errors
-/// As the system reports it; some or all may then be gone.
+/// Replaces the marks. On failure, some or all of them may be lost.
 pub fn write_marks(disk: &dyn Disk, dir: &Path, marks: &Marks) -> io::Result<()> {
     let path = dir.join(FILE);
     disk::remove_if_exists(disk, &path)?;

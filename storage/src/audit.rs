@@ -1,5 +1,5 @@
-//! Files of the audit log's closed segments: names, temporary files, fsync. What is in them, and
-//! whether it is what it was, is for whoever knows where each one ends.
+//! File storage for the audit log's closed segments: naming, atomic writes and fsync. The caller
+//! parses and verifies the contents.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,14 +10,14 @@ use crate::home::DataDir;
 const SUFFIX: &str = ".audit";
 const DAMAGED_SUFFIX: &str = ".damaged";
 
-/// The segments of one coordinator. Clones are handles to the same directory.
+/// A coordinator's audit segment files. Clones refer to the same directory.
 #[derive(Debug, Clone)]
 pub struct AuditFiles {
     home: DataDir,
 }
 
 impl AuditFiles {
-    /// The segments of a data directory; of one that never had any there is nothing to open.
+    /// Creates a handle without any I/O. The audit directory does not have to exist.
     #[must_use]
     pub const fn new(home: DataDir) -> Self {
         Self { home }
@@ -27,10 +27,8 @@ impl AuditFiles {
         self.home.audit_dir().join(format!("{number:016x}{SUFFIX}"))
     }
 
-    /// Writes a segment; durable when this returns. What had its place is replaced.
-    ///
-    /// # Errors
-    /// When the disk says no; then nothing is certain.
+    /// Durably writes a segment, replacing any existing file. After an error, the file's state is
+    /// unknown.
     pub fn put(&self, number: u64, bytes: &[u8]) -> io::Result<()> {
         let (disk, directory) = (&**self.home.disk(), self.home.audit_dir());
         if !disk.exists(&directory)? {
@@ -40,10 +38,7 @@ impl AuditFiles {
         disk::replace_file(disk, &self.path(number), bytes)
     }
 
-    /// A segment's bytes; `None` when there is no such file.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Reads a segment. Returns `None` if the file does not exist.
     pub fn read(&self, number: u64) -> io::Result<Option<Vec<u8>>> {
         match disk::read_file(&**self.home.disk(), &self.path(number)) {
             Ok(bytes) => Ok(Some(bytes)),
@@ -52,11 +47,8 @@ impl AuditFiles {
         }
     }
 
-    /// Gives a segment's file another name, under which people can look at what was done to it. One
-    /// that lay aside under this number before is replaced.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Renames a segment's file with the suffix `.damaged` so that it can be inspected. An earlier
+    /// quarantined file for the same segment is replaced.
     pub fn put_aside(&self, number: u64) -> io::Result<PathBuf> {
         let path = self.path(number);
         let mut aside = path.clone().into_os_string();
@@ -67,10 +59,7 @@ impl AuditFiles {
         Ok(aside)
     }
 
-    /// Numbers of the segments that have a file, ascending.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Returns the numbers of the segments on disk, in ascending order.
     pub fn numbers(&self) -> io::Result<Vec<u64>> {
         let entries = match self.home.disk().list(&self.home.audit_dir()) {
             Ok(entries) => entries,

@@ -1,9 +1,11 @@
-//! An object store: S3, Google Cloud Storage, Azure Blob Storage, or a directory. What bundles
-//! and scheduled snapshots are put into; it knows neither. Blocking, over the runtime that is
-//! handed in: call it on a thread that may block.
+//! Blocking client for an object store: S3, Google Cloud Storage, Azure Blob Storage or a local
+//! directory.
 //!
-//! Long objects are read in pieces, each a request of its own, so that every request has a bounded
-//! length and is tried again by itself.
+//! It stores bundles and scheduled snapshots, but is unaware of their formats. Calls block on the
+//! given runtime, so make them from a thread that may block.
+//!
+//! Large objects are read in chunks with one request each, so that every request has a bounded size
+//! and is retried independently.
 
 mod directory;
 mod error;
@@ -32,21 +34,21 @@ use open::Scheme;
 pub use open::{BucketSettings, SettingsError};
 pub use transfer::{ObjectReader, ObjectWriter};
 
-/// Bytes of one piece of a long read, and of one part of a long upload at least.
+/// Chunk size for reading large objects, and the minimum part size of a multipart upload.
 pub const PART_BYTES: usize = 8 << 20;
-/// A put that meets another one of the same name is tried so often,
+/// Maximum number of attempts for a put that conflicts with a concurrent put of the same name.
 const PUTS: u32 = 5;
-/// with pauses that grow by this.
+/// Amount by which the delay between those attempts increases.
 const PUT_PAUSE: Duration = Duration::from_millis(100);
 
-/// What stores take, and how long they may take.
+/// Size limits and the request timeout of an object store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limits {
-    /// Parts of one upload: S3 and Google take 10,000, Azure more.
+    /// Maximum number of parts per upload. S3 and Google allow 10,000, and Azure more.
     pub parts_max: u64,
-    /// Bytes of one object.
+    /// Maximum size of an object in bytes.
     pub object_bytes_max: u64,
-    /// After this a short request is sent again; long ones get a multiple.
+    /// Idle time after which a small request is resent. Large requests get a multiple of it.
     pub silence: Duration,
 }
 
@@ -56,7 +58,7 @@ impl Default for Limits {
     }
 }
 
-/// Where objects are kept: a store and a prefix that all names begin with. Cheap to clone.
+/// An object store and a key prefix under which all objects are kept. Cloning is cheap.
 #[derive(Clone)]
 pub struct Bucket {
     way: Arc<RwLock<Way>>,
@@ -67,20 +69,20 @@ pub struct Bucket {
     limits: Limits,
 }
 
-/// How the store is asked.
+/// The client through which the store is accessed.
 #[derive(Clone)]
 struct Way {
     store: Arc<dyn ObjectStore>,
-    /// Takes its place when the store turns out to know no checksums.
+    /// Fallback client for a store that turns out not to support checksums.
     without_checksums: Option<Arc<dyn ObjectStore>>,
 }
 
-/// How a call waits for the store.
+/// Determines how a blocking call waits for a request.
 #[derive(Clone)]
 enum Waits {
-    /// On this runtime, from a thread that may block.
+    /// Blocks on this runtime. The calling thread must be allowed to block.
     On(Handle),
-    /// Not at all: a store in memory answers at once.
+    /// Never waits, because an in-memory store responds immediately.
     Never,
 }
 
@@ -98,7 +100,7 @@ impl Waits {
         }
     }
 
-    /// For what begins tasks of its own.
+    /// Enters the runtime, for operations that spawn tasks.
     fn enter(&self) -> Option<EnterGuard<'_>> {
         match self {
             Self::On(runtime) => Some(runtime.enter()),
@@ -119,26 +121,26 @@ impl fmt::Display for Bucket {
     }
 }
 
-/// What a conditional put found.
+/// The result of a conditional put.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Put {
-    /// The name was free, and the object is there now.
+    /// The object did not exist and was created.
     Created,
-    /// There is an object of this name already, and it was left alone.
+    /// An object with this name already existed and was left unchanged.
     Existed,
 }
 
-/// An object, as a listing shows it.
+/// An object in a listing.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Listed {
-    /// Its name below the prefix.
+    /// The name, relative to the prefix.
     pub name: String,
-    /// Its length.
+    /// The size in bytes.
     pub bytes: u64,
 }
 
 impl Bucket {
-    /// Wraps a store that is there already; every name begins with `prefix`.
+    /// Wraps an existing store. All object names start with `prefix`.
     #[must_use]
     pub fn over(store: Arc<dyn ObjectStore>, prefix: &str, runtime: Handle) -> Self {
         let shown = store.to_string();
@@ -146,14 +148,14 @@ impl Bucket {
         Self::new(way, Path::from(prefix), Waits::On(runtime), &shown)
     }
 
-    /// Of no provider.
+    /// Creates a bucket without provider-specific settings.
     fn new(way: Way, prefix: Path, waits: Waits, shown: &str) -> Self {
         let (way, shown) = (Arc::new(RwLock::new(way)), shown.into());
         Self { way, prefix, waits, shown, scheme: Scheme::File, limits: Limits::default() }
     }
 
-    /// From now on, this bucket and its clones ask the way that `other` does: the same place, with
-    /// other credentials. What is under way goes on as it began.
+    /// Switches this bucket and its clones to the client of `other`, which must be the same
+    /// location with different credentials. Requests in progress keep the previous client.
     pub fn go_as(&self, other: &Self) {
         let way = other.way();
         *self.way.write().unwrap_or_else(PoisonError::into_inner) = way;
@@ -176,8 +178,9 @@ impl Bucket {
         BucketError::new(action, what, self.scheme, cause.into())
     }
 
-    /// Why an object was not read. S3 refuses a name that is free as it refuses one that is forbidden, to all
-    /// who may not list the whole bucket: a list tells which it is, or which right is missing.
+    /// Builds the error for a failed read. Without permission to list the whole bucket, S3 returns
+    /// the same error for a missing object as for a forbidden one. A listing shows which it is, or
+    /// which permission is missing.
     fn unread(&self, name: &str, error: object_store::Error) -> BucketError {
         if self.scheme != Scheme::S3
             || !matches!(error, object_store::Error::PermissionDenied { .. })
@@ -198,7 +201,8 @@ impl Bucket {
         }
     }
 
-    /// Makes the first request of a write. A store that refuses its checksum is sent none from now on.
+    /// Sends the first request of a write. If the store rejects the checksum header, checksums are
+    /// disabled from then on.
     fn write<T>(
         &self,
         request: impl AsyncFn(&dyn ObjectStore) -> object_store::Result<T>,
@@ -209,7 +213,7 @@ impl Bucket {
                 let written = self.waits.block_on(request(&*store))?;
                 tracing::info!(bucket = %self, "the object store does not support checksums; disabling them");
                 let mut way = self.way.write().unwrap_or_else(PoisonError::into_inner);
-                // Unless other credentials came meanwhile.
+                // Do not overwrite a client that was replaced with new credentials in the meantime.
                 if way.without_checksums.as_ref().is_some_and(|now| Arc::ptr_eq(now, &store)) {
                     *way = Way { store, without_checksums: None };
                 }
@@ -227,17 +231,15 @@ impl Bucket {
         })
     }
 
-    /// Puts an object of a few megabytes where there is none of this name.
-    ///
-    /// # Errors
-    /// As the store reports it.
+    /// Puts an object of up to a few megabytes, unless one with this name exists.
     pub fn put_new(&self, name: &str, bytes: impl Into<PutPayload>) -> Result<Put, BucketError> {
         let bytes = bytes.into();
         for tried in 0..PUTS {
             self.waits.pause(PUT_PAUSE * tried);
             match self.put(name, &bytes, &PutMode::Create) {
                 Ok(()) => return Ok(Put::Created),
-                // The library says so of S3's 409, too, which means: another request was at this name, try again.
+                // `object_store` also returns this for S3's 409 response, which means that a
+                // concurrent request conflicted and the put should be retried.
                 Err(object_store::Error::AlreadyExists { .. }) => {
                     if self.size(name)?.is_some() {
                         return Ok(Put::Existed);
@@ -253,10 +255,7 @@ impl Bucket {
         Err(self.failed(Action::Write, name, Cause::Own(Code::Unavailable, text)))
     }
 
-    /// The length of an object, if there is one.
-    ///
-    /// # Errors
-    /// As the store reports it; absence is no error.
+    /// Returns an object's size, or `None` if it does not exist.
     pub fn size(&self, name: &str) -> Result<Option<u64>, BucketError> {
         let found = self.waits.block_on(self.store().head(&self.path(name)));
         match found.map_err(|error| self.unread(name, error)) {
@@ -266,10 +265,8 @@ impl Bucket {
         }
     }
 
-    /// Part of an object; fewer bytes than asked for only at its end.
-    ///
-    /// # Errors
-    /// As the store reports it; see [`BucketError::is_not_found`].
+    /// Reads a range of an object. Returns fewer bytes than requested only at the object's end. Use
+    /// [`BucketError::is_not_found`] to detect a missing object.
     pub fn read_range(
         &self,
         name: &str,
@@ -292,7 +289,8 @@ impl Bucket {
         Ok(read)
     }
 
-    /// One request; nothing when the range begins at the object's end or behind it.
+    /// Reads a range with one request. Returns `None` if the range starts at or after the object's
+    /// end.
     async fn piece(
         &self,
         path: &Path,
@@ -308,7 +306,8 @@ impl Bucket {
                 error @ (object_store::Error::NotFound { .. }
                 | object_store::Error::PermissionDenied { .. }),
             ) => Err(error),
-            // A range behind the end is an error of its own in every store: only the length tells.
+            // Each store returns a different error for a range past the end, so check the object's
+            // size.
             Err(error) => match store.head(path).await {
                 Ok(found) if found.size <= from => Ok(None),
                 _ => Err(error),
@@ -316,10 +315,8 @@ impl Bucket {
         }
     }
 
-    /// SHA-256 and length of a whole object, as the store gives it now.
-    ///
-    /// # Errors
-    /// As the store reports it; see [`BucketError::is_not_found`].
+    /// Reads a whole object and returns its SHA-256 and size. Use [`BucketError::is_not_found`] to
+    /// detect a missing object.
     pub fn digest(&self, name: &str) -> Result<([u8; 32], u64), BucketError> {
         let path = self.path(name);
         let mut hash = Sha256::new();
@@ -336,16 +333,13 @@ impl Bucket {
         Ok((hash.finalize(), bytes))
     }
 
-    /// Reads an object from its beginning.
+    /// Returns a reader for the whole object.
     #[must_use]
     pub fn reader(&self, name: &str) -> ObjectReader {
         ObjectReader::new(self.clone(), name)
     }
 
-    /// Deletes an object; fine when there is none.
-    ///
-    /// # Errors
-    /// As the store reports it.
+    /// Deletes an object. Succeeds if it does not exist.
     pub fn delete(&self, name: &str) -> Result<(), BucketError> {
         match self.waits.block_on(self.store().delete(&self.path(name))) {
             Ok(()) | Err(object_store::Error::NotFound { .. }) => Ok(()),
@@ -353,11 +347,8 @@ impl Bucket {
         }
     }
 
-    /// The objects whose names begin with this directory (empty: all), by name. For people and
-    /// reports: what is deleted is never decided by a listing.
-    ///
-    /// # Errors
-    /// As the store reports it.
+    /// Lists the objects under `directory`, or all objects if it is empty, sorted by name. This is
+    /// for display and reports only: a listing never decides which objects are deleted.
     pub fn list(&self, directory: &str) -> Result<Vec<Listed>, BucketError> {
         let prefix = if directory.is_empty() { self.prefix.clone() } else { self.path(directory) };
         let store = self.store();
@@ -376,22 +367,17 @@ impl Bucket {
         Ok(listed)
     }
 
-    /// Checks that the prefix can be listed, by requesting the first page. A wrong endpoint can accept reads
-    /// and writes and fail only here.
-    ///
-    /// # Errors
-    /// When the store rejects the listing.
+    /// Checks that the prefix can be listed, by requesting the first page. A wrong endpoint can
+    /// accept reads and writes and fail only here.
     pub fn check_listable(&self) -> Result<(), BucketError> {
         let mut listing = self.store().list(Some(&self.prefix));
         let first = self.waits.block_on(listing.try_next());
         first.map(drop).map_err(|error| self.failed(Action::List, "", error))
     }
 
-    /// Shows every object to `each`, a page of them at a time: its name, its length, and a number that changes when it
-    /// is written with other bytes. Some stores change it with the same bytes, too.
-    ///
-    /// # Errors
-    /// As the store reports it.
+    /// Calls `each` with every object's name, size and version, fetching one page at a time. The
+    /// version changes when the object is overwritten with different bytes. Some stores also change
+    /// it for identical bytes.
     pub fn show_all(&self, mut each: impl FnMut(&str, u64, u64)) -> Result<(), BucketError> {
         let store = self.store();
         let listing = store.list(Some(&self.prefix)).try_for_each(|meta| {
@@ -403,7 +389,7 @@ impl Bucket {
         self.waits.block_on(listing).map_err(|error| self.failed(Action::List, "", error))
     }
 
-    /// The name below the prefix.
+    /// Returns the name relative to the prefix.
     fn name_of(&self, path: &Path) -> Option<String> {
         let parts: Vec<_> =
             path.prefix_match(&self.prefix)?.map(|part| part.as_ref().to_owned()).collect();
@@ -411,7 +397,7 @@ impl Bucket {
     }
 }
 
-/// The same for the same version of an object, in this process.
+/// Returns a hash that identifies an object's version. It is stable only within this process.
 fn mark_of(meta: &ObjectMeta) -> u64 {
     let mut hasher = DefaultHasher::new();
     match &meta.e_tag {

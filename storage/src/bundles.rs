@@ -1,7 +1,9 @@
-//! Where bundle files are kept. One trait, [`BundleStore`]; [`FileBundleStore`] keeps them on the
-//! coordinator's disk, [`BucketBundleStore`] in an object store, [`FaultyBundleStore`] misbehaves on
-//! request, and [`conformance`] holds for all. A store checks that bytes are those of their name; it cannot open a bundle, and it does
-//! not decide what may be deleted.
+//! The [`BundleStore`] trait for content-addressed storage of bundle files.
+//!
+//! [`FileBundleStore`] uses the coordinator's disk, [`BucketBundleStore`] uses an object store, and
+//! [`FaultyBundleStore`] injects faults. All of them pass the [`conformance`] tests. A store checks
+//! that a bundle's bytes match its ID. It cannot decrypt a bundle and does not decide which bundles
+//! may be deleted.
 
 mod bucket;
 pub mod conformance;
@@ -21,39 +23,39 @@ pub use bucket::{BucketBundleStore, ObjectSeen};
 pub use faulty::{Fault, FaultyBundleStore, Operation};
 pub use file::{BundleOptions, FileBundleStore};
 
-/// Keeps immutable files named by the SHA-256 of their bytes. Blocking: call it on a thread that
-/// may block. All methods may be called from many threads at once.
+/// Stores immutable files named by the SHA-256 of their contents. Methods block, so call them on a
+/// thread that may block. They are safe to call concurrently.
 pub trait BundleStore: Send + Sync + fmt::Debug + 'static {
-    /// Begins an upload, or resumes one that was cut off, and says how many bytes are already
-    /// there. Where the bundle is already held, that is all `expected_bytes`.
+    /// Starts or resumes an upload and returns the number of bytes already present. That is
+    /// `expected_bytes` if the bundle is already stored.
     ///
     /// # Errors
-    /// [`BundleError::NoSpace`] when so many bytes would touch the reserve.
+    /// Returns [`BundleError::NoSpace`] if the bundle would use the reserved space.
     fn begin(&self, id: &BundleId, expected_bytes: u64) -> Result<u64, BundleError>;
 
-    /// Appends to an upload. `offset` must be what is there, as [`BundleStore::begin`] said and
-    /// earlier writes have added; nothing of this is durable yet.
+    /// Appends to an upload. `offset` must be its current length: the result of
+    /// [`BundleStore::begin`] plus earlier writes. The data is not durable yet.
     ///
     /// # Errors
-    /// [`BundleError::WrongOffset`] with the right one, [`BundleError::NotBegun`],
-    /// [`BundleError::NoSpace`], after which the upload is gone.
+    /// Returns [`BundleError::WrongOffset`] with the correct offset, [`BundleError::NotBegun`], or
+    /// [`BundleError::NoSpace`], which also discards the upload.
     fn write(&self, id: &BundleId, offset: u64, bytes: &[u8]) -> Result<(), BundleError>;
 
-    /// Ends an upload: compares length and SHA-256 of all bytes, brings file and name to stable
-    /// storage. When this returns the bundle is held and durable. Fine to repeat.
+    /// Completes an upload: verifies its length and SHA-256, then syncs the file and its directory
+    /// entry. The bundle is durable when this returns. The call is idempotent.
     ///
     /// # Errors
-    /// [`BundleError::WrongLength`] when bytes are missing, after which it can be resumed, or too
-    /// many; [`BundleError::WrongDigest`], after which the upload is gone.
+    /// Returns [`BundleError::WrongLength`] if the upload is too long, or too short, in which case
+    /// it can be resumed. [`BundleError::WrongDigest`] discards the upload.
     fn finish(&self, id: &BundleId, expected_bytes: u64) -> Result<(), BundleError>;
 
-    /// Writes a whole bundle that is kept durably elsewhere, as in the log: held at once, durable only
-    /// after [`BundleStore::sync`]. Written anew where it is held already, since nobody knows what a
-    /// process that died has left.
+    /// Writes a whole bundle that is already durable elsewhere, such as in the Raft log. It is
+    /// readable immediately, but durable only after [`BundleStore::sync`]. An existing copy is
+    /// rewritten, because a crashed process may have left it incomplete.
     ///
     /// # Errors
-    /// [`BundleError::WrongDigest`], [`BundleError::NoSpace`] when the disk is full: the reserve is
-    /// not kept, because whoever calls this has promised the bytes already.
+    /// Returns [`BundleError::WrongDigest`], or [`BundleError::NoSpace`] if the disk is full. The
+    /// reserved space may be used, because the caller has already acknowledged the data.
     fn put(&self, id: &BundleId, bytes: &[u8]) -> Result<(), BundleError> {
         let have = self.begin(id, bytes.len() as u64)?;
         let rest = usize::try_from(have).ok().and_then(|have| bytes.get(have..));
@@ -63,51 +65,32 @@ pub trait BundleStore: Send + Sync + fmt::Debug + 'static {
         self.finish(id, bytes.len() as u64)
     }
 
-    /// Brings all that was put to stable storage.
-    ///
-    /// # Errors
-    /// As the storage reports it. After one, nothing is known of what was put before.
+    /// Makes all bundles written with `put` durable. After an error, their state is unknown.
     fn sync(&self) -> Result<(), BundleError> {
         Ok(())
     }
 
-    /// Forgets an upload that was begun; fine when there is none.
-    ///
-    /// # Errors
-    /// As the storage reports it.
+    /// Discards an incomplete upload. Succeeds if there is none.
     fn abandon(&self, id: &BundleId) -> Result<(), BundleError>;
 
-    /// The uploads that were begun and not ended, also by an earlier process.
-    ///
-    /// # Errors
-    /// As the storage reports it.
+    /// Lists the incomplete uploads, including those from an earlier process.
     fn partials(&self) -> Result<Vec<HeldBundle>, BundleError>;
 
-    /// The length of a bundle that is held.
-    ///
-    /// # Errors
-    /// As the storage reports it; absence is no error.
+    /// Returns a stored bundle's size, or `None` if it is not stored.
     fn size(&self, id: &BundleId) -> Result<Option<u64>, BundleError>;
 
-    /// Whether a bundle is held and durable.
-    ///
-    /// # Errors
-    /// As the storage reports it.
+    /// Returns `true` if the bundle is stored and durable.
     fn contains(&self, id: &BundleId) -> Result<bool, BundleError> {
         Ok(self.size(id)?.is_some())
     }
 
-    /// A whole bundle, compared with its name.
-    ///
-    /// # Errors
-    /// [`BundleError::NotFound`], [`BundleError::Damaged`].
+    /// Reads a whole bundle and verifies it against its ID. Fails with [`BundleError::NotFound`] or
+    /// [`BundleError::Damaged`].
     fn read(&self, id: &BundleId) -> Result<Vec<u8>, BundleError>;
 
-    /// Part of a bundle, not compared with anything: whoever opens it notices damage by its seal.
-    /// Fewer bytes than asked for only at its end.
-    ///
-    /// # Errors
-    /// [`BundleError::NotFound`].
+    /// Reads part of a bundle without verifying it. Damage is detected on decryption. Returns fewer
+    /// bytes than requested only at the bundle's end, and [`BundleError::NotFound`] if it is not
+    /// stored.
     fn read_range(
         &self,
         id: &BundleId,
@@ -115,17 +98,15 @@ pub trait BundleStore: Send + Sync + fmt::Debug + 'static {
         bytes_max: usize,
     ) -> Result<Vec<u8>, BundleError>;
 
-    /// The signed clear header at the end of a bundle. Its signature is not verified here.
-    ///
-    /// # Errors
-    /// [`BundleError::NotFound`], [`BundleError::Header`].
+    /// Reads the signed plaintext header at the end of a bundle, without verifying its signature.
+    /// Fails with [`BundleError::NotFound`] or [`BundleError::Header`].
     fn header(&self, id: &BundleId) -> Result<SignedHeader, BundleError> {
         let size = self.size(id)?.ok_or(BundleError::NotFound { id: *id })?;
         let tail = proto_types::MAX_TRAILER_BYTES;
         let from = size.saturating_sub(tail as u64);
         let tail = self.read_range(id, from, tail)?;
         SignedHeader::from_tail(&tail, size).map_err(|source| {
-            // A newer format may end otherwise; it begins as all do.
+            // A newer format may have a different trailer, but all formats have the same lead.
             let lead = self.read_range(id, 0, proto_types::LEAD_BYTES).unwrap_or_default();
             let newer =
                 proto_types::BundleKind::from_lead(&lead).err().filter(HeaderError::is_newer);
@@ -133,175 +114,143 @@ pub trait BundleStore: Send + Sync + fmt::Debug + 'static {
         })
     }
 
-    /// Reads a whole bundle and compares it with its name, without keeping it in memory: what a
-    /// scrub does.
-    ///
-    /// # Errors
-    /// [`BundleError::NotFound`], [`BundleError::Damaged`].
+    /// Verifies a whole bundle against its ID without loading it into memory, as a scrub does.
+    /// Fails with [`BundleError::NotFound`] or [`BundleError::Damaged`].
     fn verify(&self, id: &BundleId) -> Result<(), BundleError>;
 
-    /// Deletes a bundle, durably; fine when it is not there. The caller knows that it may (B2).
-    ///
-    /// # Errors
-    /// As the storage reports it.
+    /// Durably deletes a bundle. Succeeds if it is not stored. The caller must ensure that deleting
+    /// it is safe (B2).
     fn delete(&self, id: &BundleId) -> Result<(), BundleError>;
 
-    /// All bundles that are held, in the order of their names.
-    ///
-    /// # Errors
-    /// As the storage reports it.
+    /// Lists all stored bundles, ordered by ID.
     fn list(&self) -> Result<Vec<HeldBundle>, BundleError>;
 
-    /// Puts a bad copy aside, durably: it is no longer held, and can be uploaded anew.
-    ///
-    /// # Errors
-    /// [`BundleError::NotFound`].
+    /// Durably moves a damaged copy to quarantine, so that the bundle is no longer stored and can
+    /// be uploaded again. Fails with [`BundleError::NotFound`] if it is not stored.
     fn quarantine(&self, id: &BundleId) -> Result<(), BundleError>;
 
-    /// The copies that were put aside.
-    ///
-    /// # Errors
-    /// As the storage reports it.
+    /// Lists the quarantined copies.
     fn quarantined(&self) -> Result<Vec<HeldBundle>, BundleError>;
 
-    /// Deletes a copy that was put aside, durably; fine when there is none.
-    ///
-    /// # Errors
-    /// As the storage reports it.
+    /// Durably deletes a quarantined copy. Succeeds if there is none.
     fn discard_quarantined(&self, id: &BundleId) -> Result<(), BundleError>;
 
-    /// How much room there is.
-    ///
-    /// # Errors
-    /// As the storage reports it.
+    /// Returns the free and reserved space.
     fn space(&self) -> Result<Space, BundleError>;
 }
 
-/// A bundle, or part of one, and how many bytes of it are there.
+/// The ID and size of a complete or partial bundle in a store.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct HeldBundle {
-    /// Its name.
+    /// The bundle's ID.
     pub id: BundleId,
-    /// Its length, as it is on disk.
+    /// The size on disk in bytes.
     pub bytes: u64,
 }
 
-/// Room for bundles.
+/// The space available for bundles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Space {
-    /// Bytes that could still be written.
+    /// Number of free bytes.
     pub free_bytes: u64,
-    /// Bytes that are kept free for the log: uploads are refused before they are touched.
+    /// Number of bytes reserved for the Raft log. Uploads that would use them are rejected.
     pub reserve_bytes: u64,
 }
 
 impl Space {
-    /// Whether so many more bytes would leave the reserve alone.
+    /// Returns `true` if `bytes` more can be written without using the reserve.
     #[must_use]
     pub const fn has_room_for(self, bytes: u64) -> bool {
         self.free_bytes.saturating_sub(bytes) >= self.reserve_bytes && self.free_bytes >= bytes
     }
 }
 
-/// Why a bundle could not be written or read.
+/// An error in reading or writing a bundle.
 #[derive(Debug, thiserror::Error)]
 pub enum BundleError {
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// The system's answer.
         #[source]
         source: io::Error,
     },
-    /// The reserve would be touched, or the disk is full.
+    /// The disk is full, or the write would use the reserved space.
     #[error(
         "not enough disk space for bundle {id}: {} free, {} reserved; uploads resume \
          automatically when space is available", ByteCount::new(*free_bytes),
         ByteCount::new(*reserve_bytes)
     )]
     NoSpace {
-        /// The bundle.
         id: BundleId,
-        /// Bytes that are free.
         free_bytes: u64,
-        /// Bytes that are kept free.
         reserve_bytes: u64,
     },
-    /// Not held here.
     #[error("bundle {id} is not stored on this node")]
     NotFound {
-        /// The bundle.
         id: BundleId,
     },
-    /// Written to without a begin.
+    /// A write arrived without a preceding `begin`.
     #[error("no upload of bundle {id} is in progress on this node: start it again")]
     NotBegun {
-        /// The bundle.
         id: BundleId,
     },
-    /// A write that does not continue what is there.
+    /// A write does not start at the upload's current length.
     #[error(
         "cannot continue the upload of bundle {id} at offset {offset}: this node has {have} bytes"
     )]
     WrongOffset {
-        /// The bundle.
         id: BundleId,
-        /// Bytes that are there.
+        /// Number of bytes present.
         have: u64,
-        /// Where the write was meant to go.
+        /// The requested offset.
         offset: u64,
     },
-    /// An upload ended with another length than announced.
+    /// An upload's final length differs from the declared length.
     #[error("bundle {id} has {have} bytes, but {expected} were declared")]
     WrongLength {
-        /// The bundle.
         id: BundleId,
-        /// Bytes that are there.
+        /// Number of bytes present.
         have: u64,
-        /// Bytes that were announced.
+        /// Number of bytes declared.
         expected: u64,
     },
-    /// An upload whose bytes are not those of its name.
+    /// The uploaded data does not match the bundle's ID.
     #[error(
         "checksum mismatch: the data uploaded as bundle {id} has digest {found}; upload it again"
     )]
     WrongDigest {
-        /// The name.
+        /// The expected digest.
         id: BundleId,
-        /// The name these bytes would have.
+        /// The actual digest.
         found: BundleId,
     },
-    /// A held copy whose bytes are not those of its name.
+    /// A stored copy does not match the bundle's ID.
     #[error("this node's copy of bundle {id} is damaged: its digest is {found}")]
     Damaged {
-        /// The name.
+        /// The expected digest.
         id: BundleId,
-        /// The name these bytes would have.
+        /// The actual digest.
         found: BundleId,
     },
-    /// The object store said no, or nothing.
+    /// The object store returned an error or did not respond.
     #[error(transparent)]
     Bucket {
-        /// What it said.
         source: Box<BucketError>,
     },
-    /// The end of the file is no header.
     #[error("this node's copy of bundle {id} has an invalid or unsupported header")]
     Header {
-        /// The bundle.
         id: BundleId,
-        /// Why.
         #[source]
         source: HeaderError,
     },
 }
 
 impl BundleError {
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {

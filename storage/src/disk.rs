@@ -1,8 +1,14 @@
-//! The file layer that is handed in: everything durable in this package goes through [`Disk`].
-//! [`RealDisk`] is the operating system, [`ReadOnlyDisk`] the same for looking only, [`ReservedDisk`] one with room that others cannot take,
-//! [`sim`] a disk in memory that forgets what was not synced;
-//! [`steps`] names what is done to files, for those that end a process at each of it.
-//! It deliberately knows nothing of formats, and retries nothing: an error is the caller's.
+//! The injectable file system abstraction. All durable file I/O in this crate goes through
+//! [`Disk`].
+//!
+//! - [`RealDisk`] uses the operating system.
+//! - [`ReadOnlyDisk`] does the same but rejects writes.
+//! - [`ReservedDisk`] reserves space that other programs cannot use.
+//! - [`sim`] is an in-memory disk that loses unsynced data in a crash.
+//! - [`steps`] names the file operations at which crash tests stop a process.
+//!
+//! This layer is deliberately unaware of file formats and leaves error handling and retries to the
+//! caller.
 
 mod read_only;
 mod real;
@@ -19,193 +25,136 @@ pub use read_only::ReadOnlyDisk;
 pub use real::{METRIC_SYNC_SECONDS, RealDisk, reopen_from_disk};
 pub use reserved::ReservedDisk;
 
-/// A file system, or something that behaves as one. Paths are absolute or relative to the
-/// process, as the caller likes; all callers of this package use paths below one directory.
+/// A real or simulated file system. Paths may be absolute or relative to the working directory. All
+/// callers in this crate use paths under one directory.
 pub trait Disk: Send + Sync + fmt::Debug + 'static {
-    /// Makes a new empty file, open for reading and writing.
-    ///
-    /// # Errors
-    /// `AlreadyExists` when the name is taken; anything else as the system reports it.
+    /// Creates an empty file and opens it for reading and writing. Fails with `AlreadyExists` if
+    /// the path exists.
     fn create(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Opens an existing file for reading and writing.
-    ///
-    /// # Errors
-    /// `NotFound` when there is none; anything else as the system reports it.
+    /// Opens an existing file for reading and writing. Fails with `NotFound` if it does not exist.
     fn open(&self, path: &Path) -> io::Result<Box<dyn DiskFile>>;
 
-    /// Gives a file another name, replacing what had it. Durable only after [`Disk::sync_dir`] of
-    /// both directories.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Renames a file, replacing any file at `to`. The rename is durable only after
+    /// [`Disk::sync_dir`] on both directories.
     fn rename(&self, from: &Path, to: &Path) -> io::Result<()>;
 
-    /// Removes a file. Durable only after [`Disk::sync_dir`].
-    ///
-    /// # Errors
-    /// `NotFound` when there is none; anything else as the system reports it.
+    /// Removes a file, or fails with `NotFound`. The removal is durable only after
+    /// [`Disk::sync_dir`].
     fn remove(&self, path: &Path) -> io::Result<()>;
 
-    /// Removes an empty directory. Durable only after [`Disk::sync_dir`].
-    ///
-    /// # Errors
-    /// As the system reports it; also when something is in it.
+    /// Removes an empty directory. The removal is durable only after [`Disk::sync_dir`].
     fn remove_dir(&self, path: &Path) -> io::Result<()>;
 
-    /// Makes a directory, parents included; fine when it is there. Durable only after
-    /// [`Disk::sync_dir`] of every parent that gained a name.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Creates a directory and its parents, unless they exist. They are durable only after
+    /// [`Disk::sync_dir`] on every parent that gained an entry.
     fn create_dir_all(&self, path: &Path) -> io::Result<()>;
 
-    /// Names in a directory, sorted.
-    ///
-    /// # Errors
-    /// `NotFound` when there is no such directory; anything else as the system reports it.
+    /// Lists a directory's entries in sorted order. Fails with `NotFound` if it does not exist.
     fn list(&self, dir: &Path) -> io::Result<Vec<Entry>>;
 
-    /// Whether the name exists.
-    ///
-    /// # Errors
-    /// As the system reports it; absence is no error.
+    /// Returns `true` if the path exists.
     fn exists(&self, path: &Path) -> io::Result<bool>;
 
-    /// Brings the names in a directory to stable storage.
-    ///
-    /// # Errors
-    /// As the system reports it. After one, nothing is known of what was written before.
+    /// Flushes a directory's entries to stable storage. After an error, the state of earlier
+    /// changes is unknown.
     fn sync_dir(&self, dir: &Path) -> io::Result<()>;
 
-    /// Brings the whole file system that holds `dir` to stable storage: what a process that died
-    /// had written but not synced is durable afterwards.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Flushes the whole file system that contains `dir` to stable storage, including data that a
+    /// crashed process wrote but did not sync.
     fn sync_all(&self, dir: &Path) -> io::Result<()>;
 
-    /// Bytes that an unprivileged writer could still put below `dir`.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Returns the number of bytes that an unprivileged process can still write under `dir`.
     fn free_bytes(&self, dir: &Path) -> io::Result<u64>;
 
-    /// Size of the file system that `dir` is on; none where it has none.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Returns the size of the file system that contains `dir`, if it reports one.
     fn size_bytes(&self, _dir: &Path) -> io::Result<Option<u64>> {
         Ok(None)
     }
 
-    /// Files that an unprivileged writer could still make below `dir`; none where the file system does not count them.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Returns the number of files that an unprivileged process can still create under `dir`, if
+    /// the file system reports it.
     fn free_files(&self, _dir: &Path) -> io::Result<Option<u64>> {
         Ok(None)
     }
 
-    /// Takes an exclusive lock on a file, making it if needed. Held until the guard is dropped or
-    /// the process ends.
+    /// Takes an exclusive lock on a file, creating the file if needed. The lock is held until the
+    /// guard is dropped or the process exits.
     ///
     /// # Errors
-    /// `WouldBlock` when another process or guard holds it; anything else as the system reports it.
+    /// Fails with `WouldBlock` if another process or guard holds the lock.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>>;
 }
 
-/// An open file. Positions are absolute; there is no cursor, so a reader and the writer may share
-/// one.
+/// An open file. All I/O uses absolute offsets instead of a cursor, so readers and the writer can
+/// share one handle.
 pub trait DiskFile: Send + Sync + fmt::Debug {
-    /// Writes all bytes at an offset, growing the file as needed.
-    ///
-    /// # Errors
-    /// As the system reports it; part of the bytes may have been written.
+    /// Writes all bytes at an offset, growing the file as needed. On failure, some of the bytes may
+    /// have been written.
     fn write_at(&self, offset: u64, bytes: &[u8]) -> io::Result<()>;
 
-    /// Gives a new file this length and the space for it, so that no write within it finds the disk full.
-    ///
-    /// # Errors
-    /// As the system reports it; part of the space may have been taken.
+    /// Sets a new file's length and allocates its space, so that writes within it cannot fail on a
+    /// full disk. On failure, some of the space may have been allocated.
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         write_zeros(self, 0, bytes)
     }
 
-    /// Has the file leave the cache: what is not on the disk yet begins to go there, without waiting for
-    /// it, so that a later sync has less to wait for; what is there already is forgotten. A hint: only a
-    /// sync says that anything is on stable storage.
+    /// Evicts the file from the page cache: drops clean pages and starts writing dirty ones in the
+    /// background, which shortens a later sync. This is only a hint and guarantees no durability.
     fn leave_cache(&self) {}
 
-    /// Reads at an offset; fewer bytes than asked for only at the end of the file.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Reads at an offset. Returns fewer bytes than requested only at the end of the file.
     fn read_at(&self, offset: u64, buffer: &mut [u8]) -> io::Result<usize>;
 
-    /// Length in bytes.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Returns the length in bytes.
     fn len(&self) -> io::Result<u64>;
 
-    /// Whether the file has no bytes.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Returns `true` if the file is empty.
     fn is_empty(&self) -> io::Result<bool> {
         Ok(self.len()? == 0)
     }
 
-    /// Sets the length; new bytes are zero.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Sets the length. Added bytes are zero.
     fn truncate(&self, bytes: u64) -> io::Result<()>;
 
-    /// Brings content and length to stable storage (fdatasync).
+    /// Flushes the contents and length to stable storage (fdatasync).
     ///
     /// # Errors
-    /// As the system reports it. After one, nothing is known of what was written before: the
-    /// kernel may have dropped the dirty pages, so a second call must not be believed.
+    /// After an error, the state of earlier writes is unknown. The kernel may have dropped the
+    /// dirty pages, so a successful retry must not be trusted.
     fn sync_data(&self) -> io::Result<()>;
 
-    /// Brings content and all metadata to stable storage (fsync).
-    ///
-    /// # Errors
-    /// As [`DiskFile::sync_data`].
+    /// Flushes the contents and all metadata to stable storage (fsync). Errors have the same
+    /// meaning as for [`DiskFile::sync_data`].
     fn sync_all(&self) -> io::Result<()>;
 }
 
-/// An exclusive lock, given back on drop.
+/// An exclusive lock that is released on drop.
 pub trait DiskLock: Send + Sync + fmt::Debug {}
 
-/// A name in a directory.
+/// A directory entry.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Entry {
-    /// The name, without its directory.
+    /// The file name, without its directory.
     pub name: OsString,
-    /// What it is.
+    /// The type of the entry.
     pub kind: EntryKind,
-    /// Length in bytes; 0 for what is not a file.
+    /// Length in bytes, or 0 if the entry is not a regular file.
     pub bytes: u64,
 }
 
-/// What a name in a directory stands for.
+/// The type of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum EntryKind {
     /// A regular file.
     File,
     /// A directory.
     Directory,
-    /// Anything else, which this package never makes.
+    /// Any other type. This crate never creates one.
     Other,
 }
 
-/// Writes zeros from one offset to another.
-///
-/// # Errors
-/// As the system reports it; part of them may have been written.
+/// Writes zeros from offset `from` to offset `to`. On failure, some may have been written.
 pub(crate) fn write_zeros<F: DiskFile + ?Sized>(file: &F, from: u64, to: u64) -> io::Result<()> {
     const CHUNK_BYTES: usize = 1 << 20;
     let zeros =
@@ -219,10 +168,7 @@ pub(crate) fn write_zeros<F: DiskFile + ?Sized>(file: &F, from: u64, to: u64) ->
     Ok(())
 }
 
-/// Reads exactly the bytes of a range.
-///
-/// # Errors
-/// `UnexpectedEof` when the file ends before; anything else as the system reports it.
+/// Fills `buffer` from `offset`. Fails with `UnexpectedEof` if the file is too short.
 pub fn read_exact_at(file: &dyn DiskFile, offset: u64, buffer: &mut [u8]) -> io::Result<()> {
     let mut done = 0;
     while done < buffer.len() {
@@ -235,9 +181,6 @@ pub fn read_exact_at(file: &dyn DiskFile, offset: u64, buffer: &mut [u8]) -> io:
 }
 
 /// Reads a whole file.
-///
-/// # Errors
-/// As the system reports it.
 pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     let file = disk.open(path)?;
     let bytes = usize::try_from(file.len()?).map_err(io::Error::other)?;
@@ -246,11 +189,11 @@ pub fn read_file(disk: &dyn Disk, path: &Path) -> io::Result<Vec<u8>> {
     Ok(content)
 }
 
-/// Replaces a small file as a whole: temporary name, content, fsync, rename, fsync of the
-/// directory. After a crash there is either the old content or the new.
+/// Atomically replaces a small file: writes and syncs a temporary file, renames it, and syncs the
+/// directory. After a crash, the file has either its old or its new contents.
 ///
 /// # Errors
-/// As the system reports it; the old content is then still there, or the new one not yet durable.
+/// On failure, the file has its old contents, or new contents that are not yet durable.
 pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<()> {
     let temporary = temporary_name(path);
     remove_if_exists(disk, &temporary)?;
@@ -262,10 +205,7 @@ pub fn replace_file(disk: &dyn Disk, path: &Path, content: &[u8]) -> io::Result<
     disk.sync_dir(parent(path))
 }
 
-/// Removes a file that may be absent.
-///
-/// # Errors
-/// As the system reports it; absence is no error.
+/// Removes a file if it exists.
 pub fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     match disk.remove(path) {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
@@ -273,17 +213,17 @@ pub fn remove_if_exists(disk: &dyn Disk, path: &Path) -> io::Result<()> {
     }
 }
 
-/// The name under which a file is written before it gets its own.
+/// Returns the temporary path under which a file is written before it is renamed.
 pub(crate) fn temporary_name(path: &Path) -> PathBuf {
     let mut name = path.as_os_str().to_owned();
     name.push(TEMPORARY_SUFFIX);
     PathBuf::from(name)
 }
 
-/// Files that end so are half written and are removed when their owner opens.
+/// Suffix of incomplete files. Their owner removes them on open.
 pub(crate) const TEMPORARY_SUFFIX: &str = ".tmp";
 
-/// The directory of a name; the current one when it has none.
+/// Returns a path's parent, or `.` if it has none.
 pub(crate) fn parent(path: &Path) -> &Path {
     match path.parent() {
         Some(parent) if !parent.as_os_str().is_empty() => parent,
@@ -291,13 +231,14 @@ pub(crate) fn parent(path: &Path) -> &Path {
     }
 }
 
-/// Whether an error says that the disk, or the quota on it, is full.
+/// Returns `true` if the error means that the disk is full or a quota is exceeded.
 #[must_use]
 pub fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
-/// Whether the process, or the system, has as many files open as it may: `EMFILE` and `ENFILE`.
+/// Returns `true` if the process or the system has reached its open file limit (`EMFILE` or
+/// `ENFILE`).
 #[must_use]
 pub fn is_too_many_files(error: &io::Error) -> bool {
     const NUMBERS: [i32; 2] = [23, 24];

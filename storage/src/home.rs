@@ -1,6 +1,8 @@
-//! A coordinator's data directory: who it belongs to, the lock that keeps a second process out,
-//! and where its parts are. It knows names only; the log, the snapshots and so on open their own.
-//! What is written in `HOME`, and in which order, is in `docs/formats-storage.md`.
+//! A coordinator's data directory: its identity, the lock that excludes a second process, and the
+//! paths of its subdirectories.
+//!
+//! The log, the snapshot store and the other components open their own subdirectories.
+//! `docs/formats-storage.md` specifies the contents of the `HOME` file and the write order.
 
 use std::fmt;
 use std::io;
@@ -16,12 +18,13 @@ const IDENTITY_FILE: &str = "HOME";
 const LOCK_FILE: &str = "LOCK";
 const TITLE: &str = "strongroom coordinator data directory";
 
-/// Whose data directory it is. Checked against every log segment and snapshot in it.
+/// The fleet and node that own a data directory. Every log segment and snapshot in it is checked
+/// against this identity.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HomeIdentity {
-    /// The fleet.
+    /// The fleet's ID.
     pub fleet: FleetId,
-    /// The coordinator; its id is never reused.
+    /// The coordinator's node ID, which is never reused.
     pub node: NodeId,
 }
 
@@ -31,114 +34,102 @@ impl fmt::Display for HomeIdentity {
     }
 }
 
-/// Why a data directory cannot be used.
+/// An error in creating or opening a data directory.
 #[derive(Debug, thiserror::Error)]
 pub enum HomeError {
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("cannot {action} {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// The system's answer.
         #[source]
         source: io::Error,
     },
-    /// Another process uses it.
     #[error(
         "the data directory {} is in use by another process: stop that coordinator first, or use \
          a separate directory", path.display()
     )]
     InUse {
-        /// The directory.
         path: PathBuf,
     },
-    /// Nothing was made here yet.
     #[error(
         "{} is not a coordinator data directory: it has no HOME file; initialize it first, or \
          correct the path", path.display()
     )]
     NotInitialised {
-        /// The directory.
         path: PathBuf,
     },
-    /// There is one already.
     #[error("{} is already the data directory of {found}", path.display())]
     AlreadyInitialised {
-        /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The directory's current owner.
         found: HomeIdentity,
     },
-    /// Parts of a data directory without its identity: somebody lost the file.
+    /// The directory contains data, but its `HOME` file has been lost.
     #[error(
         "{} contains {part} but no HOME file: refusing to reinitialize a data directory that lost \
          its identity; {REJOIN}", path.display()
     )]
     Orphaned {
-        /// The directory.
         path: PathBuf,
-        /// What is there.
+        /// The subdirectory that was found.
         part: &'static str,
     },
-    /// The identity file does not read as one.
+    /// The `HOME` file is invalid.
     #[error("{} is damaged ({what}); {REJOIN}", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// Description of the damage.
         what: &'static str,
     },
-    /// Written by a newer program.
+    /// The directory was written by a newer release.
     #[error(
         "the data directory {} has format version {found}, but this build supports up to \
          {newest}: run the newer strongroom that wrote it", path.display()
     )]
     UnsupportedVersion {
-        /// The directory.
         path: PathBuf,
-        /// Its version.
+        /// The directory's format version.
         found: u16,
-        /// The newest that may be used.
+        /// The newest supported version.
         newest: Level,
     },
-    /// An upgrade of the directory was begun that is not from its version to a higher one.
+    /// The recorded upgrade is not one from a lower version to the directory's version.
     #[error(
         "{} records an unfinished upgrade that this build does not support ({found:?}): run the \
          newer strongroom that started it", path.display()
     )]
     UnknownUpgrade {
-        /// The file.
         path: PathBuf,
-        /// What it says.
+        /// The recorded upgrade.
         found: String,
     },
-    /// It belongs to somebody else.
+    /// The directory belongs to another fleet or node.
     #[error(
         "the data directory {} belongs to {found}, but this coordinator is {expected}: correct \
          the path or the configuration", path.display()
     )]
     WrongIdentity {
-        /// The directory.
         path: PathBuf,
-        /// Whose it is.
+        /// The directory's owner.
         found: HomeIdentity,
-        /// Who asked.
+        /// This coordinator's identity.
         expected: HomeIdentity,
     },
-    /// The log could not be made, or is gone.
+    /// The Raft log could not be created or is missing.
     #[error("cannot use the Raft log in the data directory")]
     Log(#[from] LogError),
 }
 
-/// The way out of damaged durable state, in every message about it. A node that forgot a vote or
-/// an entry it had acknowledged must never come back under its old id.
+/// The remedy included in every message about damaged durable state. A node that has lost a vote or
+/// an acknowledged entry must never return under its old ID.
 pub(crate) const REJOIN: &str = "remove this node from the fleet, then rejoin as a new node, with a new ID and an empty data \
      directory; you can keep its bundles for `export`";
 
 impl HomeError {
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -160,8 +151,10 @@ impl HomeError {
     }
 }
 
-/// An open, locked data directory. Clones share the lock; it is given back with the last one,
-/// and the log's writer holds one, so that no second process starts while it still writes.
+/// An open, locked data directory.
+///
+/// Clones share the lock, which is released when the last one is dropped. The log writer holds a
+/// clone, so that no second process can start while it is still writing.
 #[derive(Debug, Clone)]
 pub struct DataDir {
     inner: Arc<Inner>,
@@ -177,20 +170,18 @@ struct Inner {
 }
 
 impl DataDir {
-    /// Whether there is a data directory that was initialised to its end.
-    ///
-    /// # Errors
-    /// When it cannot be read, is damaged or newer than this program.
+    /// Returns `true` if `path` is a fully initialized data directory. Fails if it is unreadable,
+    /// damaged or from a newer release.
     pub fn is_initialised(disk: &dyn Disk, path: &Path) -> Result<bool, HomeError> {
         let file = read_identity(disk, path, Level::NEWEST)?;
         Ok(file.is_some_and(|file| file.state == State::Ready))
     }
 
-    /// Makes a new data directory with an empty log in it. An attempt that was cut off before
-    /// its end is begun anew; nothing can have been acknowledged from it.
+    /// Creates a data directory with an empty log. An interrupted earlier attempt is restarted,
+    /// which is safe because nothing can have been acknowledged from it.
     ///
     /// # Errors
-    /// When there is one already, parts of one, or the disk says no.
+    /// Fails if a data directory, or part of one, already exists at `path`.
     pub fn create(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -205,8 +196,8 @@ impl DataDir {
                     found: file.identity,
                 });
             }
-            // Nothing was acknowledged from a directory that was never finished, so that one that
-            // was used and says so has another's HOME, or an older one.
+            // Nothing is ever acknowledged from an unfinished directory. If the log was used, this
+            // `HOME` file is outdated or from another directory.
             Some(_) if log::was_used(&*disk, &path.join("log"))? => {
                 return Err(HomeError::Damaged {
                     path: path.join(IDENTITY_FILE),
@@ -217,9 +208,9 @@ impl DataDir {
             Some(_) => {}
             None => refuse_orphans(&*disk, path)?,
         }
-        // The order matters: the name of the directory itself, then HOME saying `initialising`,
-        // then the parts, then HOME saying `ready`. A log without HOME, or HOME `ready` without
-        // a log, can therefore only be the work of damage.
+        // The order matters: the directory's own entry, then `HOME` with `initialising`, then the
+        // subdirectories, then `HOME` with `ready`. A log without `HOME`, or a `ready` state
+        // without a log, can therefore only result from damage.
         disk.sync_dir(disk::parent(path)).map_err(failed("sync", disk::parent(path)))?;
         write_identity(&*disk, path, identity, State::Initialising, Mark::at(Level::OLDEST))?;
         let inner = Inner {
@@ -239,11 +230,11 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Opens an initialised data directory.
+    /// Opens an initialized data directory.
     ///
     /// # Errors
-    /// When there is none, another process has it, it is damaged, newer than this program, of
-    /// another fleet or node, or its log is gone.
+    /// Fails if it does not exist, is locked by another process, is damaged, is from a newer
+    /// release, belongs to another fleet or node, or has no log.
     pub fn open(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -252,10 +243,7 @@ impl DataDir {
         Self::open_at(disk, path, expected, Level::NEWEST)
     }
 
-    /// [`DataDir::open`] by a program that is held back to a level.
-    ///
-    /// # Errors
-    /// As [`DataDir::open`].
+    /// Like [`DataDir::open`], for a process that is limited to the feature level `newest`.
     pub fn open_at(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -273,11 +261,8 @@ impl DataDir {
         Ok(dir)
     }
 
-    /// Opens an initialised data directory, whosever it is: for the offline export (A1) and for a
-    /// coordinator that learns who it is from its directory.
-    ///
-    /// # Errors
-    /// As [`DataDir::open`], but for the owner.
+    /// Like [`DataDir::open`], but does not check the owner. This is for the offline export (A1)
+    /// and for a coordinator that takes its identity from its directory.
     pub fn open_any(disk: Arc<dyn Disk>, path: &Path) -> Result<Self, HomeError> {
         Self::open_any_at(disk, path, Level::NEWEST)
     }
@@ -305,18 +290,16 @@ impl DataDir {
             }),
         };
         log::require(&**dir.disk(), &dir.log_dir())?;
-        // The process that made it may have died between the rename to `ready` and the sync: were
-        // that rename lost later, the directory would be initialised, and so emptied, again.
+        // The creating process may have died between the rename to `ready` and the sync. If that
+        // rename were lost later, the directory would be initialized again, which empties it.
         dir.disk().sync_dir(path).map_err(failed("sync", path))?;
-        // A crash fell into an upgrade: nothing is lost by doing it again.
+        // Resume an upgrade that a crash interrupted. Repeating it is safe.
         dir.raise_level(before.mark.to)?;
         Ok(dir)
     }
 
-    /// Opens the data directory, or makes it when there is none yet.
-    ///
-    /// # Errors
-    /// As [`DataDir::create`] and [`DataDir::open`].
+    /// Opens the data directory, or creates it if it does not exist. See [`DataDir::create`] and
+    /// [`DataDir::open`] for the errors.
     pub fn open_or_create(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -325,10 +308,8 @@ impl DataDir {
         Self::open_or_create_at(disk, path, identity, Level::NEWEST)
     }
 
-    /// [`DataDir::open_or_create`] by a program that is held back to a level.
-    ///
-    /// # Errors
-    /// As [`DataDir::open_or_create`].
+    /// Like [`DataDir::open_or_create`], for a process that is limited to the feature level
+    /// `newest`.
     pub fn open_or_create_at(
         disk: Arc<dyn Disk>,
         path: &Path,
@@ -343,18 +324,17 @@ impl DataDir {
         }
     }
 
-    /// The level a program needs to use the directory.
+    /// Returns the feature level required to use the directory.
     #[must_use]
     pub fn level(&self) -> Level {
         *self.inner.level.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Records that a program needs this level from now on; does nothing where it does already.
-    /// Durable when it returns. The mark of an upgrade under way stands before anything is changed
-    /// and until all is: whoever opens the directory after a crash goes on from there.
+    /// Durably raises the feature level required to use the directory. Does nothing if it is
+    /// already at least `to`.
     ///
-    /// # Errors
-    /// When the disk says no.
+    /// An upgrade marker is written before any change and removed after the last one, so that the
+    /// next open resumes the upgrade after a crash.
     pub fn raise_level(&self, to: Level) -> Result<(), HomeError> {
         let mut level = self.inner.level.lock().unwrap_or_else(PoisonError::into_inner);
         if to <= *level {
@@ -362,49 +342,49 @@ impl DataDir {
         }
         let (disk, path, identity) = (&**self.disk(), self.path(), self.identity());
         write_identity(disk, path, identity, State::Ready, Mark { from: *level, to })?;
-        // Between the marks stands what changes files of the directory into the form of the new
-        // level, to be repeated at will. From 1 to 2 none does: what is new stands in new records.
+        // Idempotent file migrations for the new level belong between the two writes. The upgrade
+        // from 1 to 2 needs none, because its new data is in new record types.
         write_identity(disk, path, identity, State::Ready, Mark::at(to))?;
         *level = to;
         Ok(())
     }
 
-    /// The disk it is on.
+    /// Returns the disk that the directory is on.
     #[must_use]
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.inner.disk
     }
-    /// The directory itself.
+    /// Returns the directory's path.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.inner.path
     }
-    /// Whose it is.
+    /// Returns the directory's owner.
     #[must_use]
     pub fn identity(&self) -> HomeIdentity {
         self.inner.identity
     }
-    /// Where the Raft log and vote are.
+    /// Returns the directory of the Raft log and vote.
     #[must_use]
     pub fn log_dir(&self) -> PathBuf {
         self.inner.path.join("log")
     }
-    /// Where the Raft snapshots are.
+    /// Returns the directory of the Raft snapshots.
     #[must_use]
     pub fn snapshots_dir(&self) -> PathBuf {
         self.inner.path.join("snapshots")
     }
-    /// Where the bundles are.
+    /// Returns the directory of the bundles.
     #[must_use]
     pub fn bundles_dir(&self) -> PathBuf {
         self.inner.path.join("bundles")
     }
-    /// Where the audit log's closed segments are.
+    /// Returns the directory of the audit log's closed segments.
     #[must_use]
     pub fn audit_dir(&self) -> PathBuf {
         self.inner.path.join("audit")
     }
-    /// Where the ledger is. May be deleted at any time; it is rebuilt.
+    /// Returns the directory of the ledger. It may be deleted at any time and is then rebuilt.
     #[must_use]
     pub fn ledger_dir(&self) -> PathBuf {
         self.inner.path.join("ledger")
@@ -417,7 +397,7 @@ enum State {
     Ready,
 }
 
-/// An upgrade under way, or none: then both are the same.
+/// The levels of an upgrade in progress. They are equal if there is none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 struct Mark {
     from: Level,
@@ -473,8 +453,8 @@ fn refuse_orphans(disk: &dyn Disk, path: &Path) -> Result<(), HomeError> {
     Ok(())
 }
 
-// Text, so that a person at night can read whose directory it is; the last line is the CRC-32C
-// of all before it.
+// The file is plain text, so that an operator can see who owns the directory. The last line is the
+// CRC-32C of all preceding lines.
 fn write_identity(
     disk: &dyn Disk,
     path: &Path,
@@ -520,7 +500,7 @@ fn read_identity(
     if lines.first() != Some(&TITLE) {
         return Err(damaged("the title line is wrong"));
     }
-    // The version first: a newer file may have more lines and another checksum.
+    // Check the version first, because a newer file may have more lines and a different checksum.
     let version: u16 =
         field(1, "version")?.parse().map_err(|_| damaged("the version is not a number"))?;
     if version > newest.get() {
@@ -603,7 +583,7 @@ mod tests {
              node 3\n";
         assert!(text().starts_with(expected), "{}", text());
         drop(dir);
-        // An older program does not touch it, a newer one goes on where it stopped.
+        // An older release leaves the directory unchanged, and a newer one resumes the upgrade.
         let older = DataDir::open_at(Arc::new(disk.clone()), path, identity, one).unwrap_err();
         assert_eq!(
             older.to_string(),

@@ -1,7 +1,9 @@
-//! Each coordinator's ledger: which bundles it holds and when they were last read through, what
-//! uploads claim, which repairs it owes. Never the only copy of anything: it is compared with the
-//! bundle files at every start and rebuilt from them, so losing all of it costs a directory walk.
-//! [`SledLedger`] keeps it on disk, [`MemoryLedger`] is its twin for simulations.
+//! The ledger: a coordinator's local index of its stored bundles, their last scrub times, upload
+//! claims and pending repairs.
+//!
+//! It is never the only copy of any data. It is reconciled with the bundle files at every start, so
+//! losing it costs only a directory walk. [`SledLedger`] stores it on disk, and [`MemoryLedger`] in
+//! memory for simulations.
 
 pub mod conformance;
 mod memory;
@@ -20,44 +22,26 @@ use crate::disk;
 pub use memory::MemoryLedger;
 pub use sled_ledger::{LedgerOpened, SledLedger};
 
-/// The books of one coordinator. Small values, cheap calls; blocking where it is on disk. What
-/// was written is durable after [`Ledger::flush`] at the latest.
+/// A coordinator's local bundle index. Values are small and calls are cheap, but the on-disk
+/// implementation blocks. Writes are guaranteed to be durable only after [`Ledger::flush`].
 pub trait Ledger: Send + Sync + fmt::Debug + 'static {
-    /// Notes that a bundle is held.
-    ///
-    /// # Errors
-    /// When the ledger cannot be written, as all below.
+    /// Records that a bundle is stored.
     fn put_bundle(&self, id: &BundleId, row: BundleRow) -> Result<(), LedgerError>;
 
-    /// Notes that a bundle is no longer held; fine when it was not.
-    ///
-    /// # Errors
-    /// When the ledger cannot be written.
+    /// Records that a bundle is no longer stored. Succeeds if it was not recorded.
     fn remove_bundle(&self, id: &BundleId) -> Result<(), LedgerError>;
 
-    /// What is known of a bundle that is held.
-    ///
-    /// # Errors
-    /// When the ledger cannot be read.
+    /// Returns a stored bundle's row.
     fn bundle(&self, id: &BundleId) -> Result<Option<BundleRow>, LedgerError>;
 
-    /// All bundles that are held, in the order of their names.
-    ///
-    /// # Errors
-    /// When the ledger cannot be read.
+    /// Returns all stored bundles, ordered by ID.
     fn bundles(&self) -> Result<Vec<(BundleId, BundleRow)>, LedgerError>;
 
-    /// Notes that a bundle was read through and found good. Nothing happens when it is not held.
-    ///
-    /// # Errors
-    /// When the ledger cannot be written.
+    /// Records a successful scrub of a bundle. Does nothing if the bundle is not stored.
     fn mark_scrubbed(&self, id: &BundleId, at: LogTime) -> Result<(), LedgerError>;
 
-    /// The bundles that were not read through for longest, those never read through first. What was
-    /// read after `now` is among these: a clock that was ahead said so, and nobody knows when.
-    ///
-    /// # Errors
-    /// When the ledger cannot be read.
+    /// Returns the least recently scrubbed bundles, starting with those that were never scrubbed. A
+    /// scrub time after `now` counts as never, because it came from a clock that was ahead.
     fn due_for_scrub(
         &self,
         now: LogTime,
@@ -69,59 +53,32 @@ pub trait Ledger: Send + Sync + fmt::Debug + 'static {
         Ok(bundles)
     }
 
-    /// Notes how far an upload under a lease has come.
-    ///
-    /// # Errors
-    /// When the ledger cannot be written.
+    /// Records the progress of an upload under a lease.
     fn put_claim(&self, claim: UploadClaim) -> Result<(), LedgerError>;
 
-    /// The uploads under a lease.
-    ///
-    /// # Errors
-    /// When the ledger cannot be read.
+    /// Returns the uploads under a lease.
     fn claims(&self, lease: &LeaseId) -> Result<Vec<UploadClaim>, LedgerError>;
 
-    /// All uploads, in the order of their leases.
-    ///
-    /// # Errors
-    /// When the ledger cannot be read.
+    /// Returns all uploads, ordered by lease.
     fn all_claims(&self) -> Result<Vec<UploadClaim>, LedgerError>;
 
-    /// Forgets all uploads under a lease that has ended.
-    ///
-    /// # Errors
-    /// When the ledger cannot be written.
+    /// Removes all uploads under a lease that has ended.
     fn release_claims(&self, lease: &LeaseId) -> Result<(), LedgerError>;
 
-    /// Notes that this node owes a copy of a bundle.
-    ///
-    /// # Errors
-    /// When the ledger cannot be written.
+    /// Records that this node must repair its copy of a bundle.
     fn put_repair(&self, repair: RepairRow) -> Result<(), LedgerError>;
 
-    /// Notes that a copy is no longer owed; fine when it was not.
-    ///
-    /// # Errors
-    /// When the ledger cannot be written.
+    /// Removes a pending repair. Succeeds if there is none.
     fn settle_repair(&self, id: &BundleId) -> Result<(), LedgerError>;
 
-    /// The copies that are owed, in the order of their names.
-    ///
-    /// # Errors
-    /// When the ledger cannot be read.
+    /// Returns the pending repairs, ordered by bundle ID.
     fn repairs(&self) -> Result<Vec<RepairRow>, LedgerError>;
 
-    /// Brings everything written so far to stable storage.
-    ///
-    /// # Errors
-    /// When that cannot be done; then the next start rebuilds.
+    /// Flushes all writes to stable storage. If this fails, the next start rebuilds the ledger.
     fn flush(&self) -> Result<(), LedgerError>;
 
-    /// Makes the ledger agree with the bundle files: what is on disk is held, what is not is not.
-    /// Scrub times stay where the length still fits. Called at every start.
-    ///
-    /// # Errors
-    /// When the ledger cannot be read or written.
+    /// Reconciles the ledger with the bundle files on disk. A bundle keeps its scrub time if its
+    /// length is unchanged. Called at every start.
     fn rebuild_from(&self, held: &[HeldBundle]) -> Result<RebuildReport, LedgerError> {
         let mut held: BTreeMap<BundleId, u64> = held.iter().map(|b| (b.id, b.bytes)).collect();
         let mut report = RebuildReport::default();
@@ -131,7 +88,7 @@ pub trait Ledger: Send + Sync + fmt::Debug + 'static {
                     report.kept += 1;
                     held.remove(&id);
                 }
-                // Another length: a row of its own below.
+                // The length differs, so the row is replaced below.
                 Some(_) => {}
                 None => {
                     self.remove_bundle(&id)?;
@@ -148,99 +105,90 @@ pub trait Ledger: Send + Sync + fmt::Debug + 'static {
     }
 }
 
-/// What is known of a bundle that is held.
+/// The ledger's record of a stored bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BundleRow {
-    /// Its length.
+    /// The bundle's length in bytes.
     pub bytes: u64,
-    /// When it was last read through and found good; never, after a rebuild.
+    /// Time of the last successful scrub. It is `None` for a row added by a rebuild.
     pub last_scrubbed: Option<LogTime>,
 }
 
 /// An upload in progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct UploadClaim {
-    /// The lease it is under.
+    /// The upload's lease.
     pub lease: LeaseId,
-    /// The bundle.
     pub bundle: BundleId,
-    /// Bytes so far; the partial file knows better.
+    /// Number of bytes received so far. The partial file's length is authoritative.
     pub bytes: u64,
 }
 
-/// A copy that this node owes.
+/// A bundle that this node must repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RepairRow {
-    /// The bundle.
     pub bundle: BundleId,
-    /// Why.
     pub reason: RepairReason,
-    /// Since when.
+    /// Time since which the repair has been pending.
     pub since: LogTime,
 }
 
-/// Why a copy is owed.
+/// The reason that a bundle needs repair.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum RepairReason {
-    /// It was never here, or its file is gone.
+    /// The bundle was never stored here, or its file is gone.
     Missing,
-    /// It was here and did not read back as written.
+    /// The stored copy failed verification.
     Damaged,
 }
 
-/// What a rebuild did.
+/// The result of a ledger rebuild.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct RebuildReport {
-    /// Rows that agreed with their file.
+    /// Number of rows that matched their file.
     pub kept: u64,
-    /// Rows made for files without one, or of another length.
+    /// Number of rows written for files that had no row or a different length.
     pub added: u64,
-    /// Rows removed, whose files are not there.
+    /// Number of rows removed because their file is missing.
     pub removed: u64,
 }
 
-/// Why the ledger could not be read or written. None of these loses anything: stop, delete the
-/// ledger's directory, start.
+/// An error in reading or writing the ledger. No data is lost: stop the coordinator, delete the
+/// ledger's directory and restart.
 #[derive(Debug, thiserror::Error)]
 pub enum LedgerError {
-    /// sled said no.
+    /// A sled operation failed.
     #[error(
         "cannot {action} the ledger {}: you can delete it while the coordinator is stopped, and \
          it is rebuilt at the next start", path.display()
     )]
     Sled {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// Where it is.
         path: PathBuf,
-        /// sled's answer.
         #[source]
         source: sled::Error,
     },
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("cannot {action} the ledger {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// Where it is.
         path: PathBuf,
-        /// The system's answer.
         #[source]
         source: std::io::Error,
     },
-    /// A row that no program wrote.
     #[error(
         "the ledger {} contains an unreadable row: delete the directory while the coordinator is \
          stopped, and it is rebuilt at the next start", path.display()
     )]
     Damaged {
-        /// Where it is.
         path: PathBuf,
     },
 }
 
 impl LedgerError {
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {

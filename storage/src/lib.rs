@@ -1,10 +1,10 @@
-//! What a coordinator keeps on disk: the Raft log and vote, snapshot files, bundle files, the
-//! ledger, and the data directory around them; and what it keeps in an object store, the only network
-//! it knows. It cannot open a bundle.
+//! A coordinator's persistent storage: the Raft log and vote, snapshot files, bundle files, the
+//! ledger, the data directory, and object stores. Object stores are the crate's only network
+//! access. It cannot decrypt bundles.
 //!
-//! Everything durable goes through [`disk::Disk`], so that the crash suites and the simulation
-//! run this very code over [`disk::sim::SimDisk`]. The one exception is sled, which brings its
-//! own file access; that is one reason why it is only the ledger (decision 0001).
+//! All durable file I/O goes through [`disk::Disk`], so that crash tests and the simulation run the
+//! same code on [`disk::sim::SimDisk`]. The only exception is sled, which does its own file I/O.
+//! That is one reason why it stores only the ledger (decision 0001).
 
 pub mod acknowledged;
 pub mod audit;

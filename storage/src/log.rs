@@ -1,10 +1,12 @@
-//! The Raft log and vote on disk: a segmented write-ahead log with one writer, group commit and
-//! one fdatasync per batch. It stores opaque records and knows nothing of openraft; `raft_log`
-//! does. Why it is our own is decision 0002; its bytes are in `docs/formats-storage.md`.
+//! A segmented write-ahead log for the Raft log and vote, with a single writer, group commit and
+//! one fdatasync per batch.
 //!
-//! The rule everything here serves: what was acknowledged is there after any crash, or opening
-//! fails. A torn tail is cut off; damage at or before the last known durable position is an error
-//! that names file, offset and the way out.
+//! It stores opaque records, and `raft_log` adapts it to openraft. Decision 0002 explains why it is
+//! a custom implementation, and `docs/formats-storage.md` specifies the format.
+//!
+//! After any crash, either all acknowledged data is present or opening the log fails. A torn tail
+//! is truncated. Damage at or before the last known durable position is an error that states the
+//! file, the offset and the remedy.
 
 mod frame;
 mod marker;
@@ -28,25 +30,26 @@ pub(crate) use recover::{Recovered, look};
 pub(crate) use segment::Location;
 pub use sync_times::{SyncFigure, SyncTimes};
 
-/// The version of segment, frame and marker that this program writes.
+/// The format version of segments, frames and the marker.
 pub const LOG_VERSION: u8 = 1;
 
-/// Longest single record: a Raft entry stays under 4 KiB, so this is far from any real one.
+/// Maximum size of a record. It is far above that of any real Raft entry.
 pub const RECORD_BYTES_MAX: usize = 16 << 20;
 
-/// How the log behaves. The defaults are what a coordinator uses.
+/// Tuning options for the log. Coordinators use the defaults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogOptions {
-    /// Size of a segment file, zero-filled in advance so that an append changes no metadata.
+    /// Size of a segment file. It is zero-filled in advance, so that an append changes no metadata.
     pub segment_bytes: u64,
-    /// Bytes of entries kept in memory for readers, beside those not yet durable.
+    /// Size of the in-memory entry cache for readers, in addition to entries that are not yet
+    /// durable.
     pub cache_bytes: usize,
-    /// Appends wait while this many bytes are not yet durable.
+    /// Appends wait while more than this many bytes are not yet durable.
     pub unflushed_bytes_max: usize,
-    /// A batch takes queued records until it has this many bytes.
+    /// Maximum number of bytes of queued records to combine into one batch.
     pub batch_bytes_max: usize,
-    /// Milliseconds without a new record after which the log counts as idle and the marker is
-    /// brought up to date. Long enough not to delay a steady trickle of appends by a second sync.
+    /// Time without new records, in milliseconds, after which the log is idle and the marker is
+    /// updated. It is long enough that the extra sync does not delay a steady trickle of appends.
     pub idle_millis: u64,
 }
 
@@ -62,76 +65,70 @@ impl Default for LogOptions {
     }
 }
 
-/// A place in the log. Ordered as written.
+/// A position in the log files. Positions sort in write order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Position {
-    /// Number of the segment, from 1.
+    /// The segment number, starting at 1.
     pub segment: u64,
-    /// Bytes from the start of its file.
+    /// Byte offset within the segment file.
     pub offset: u64,
 }
 
-/// Why the log cannot be read or written.
+/// An error in reading or writing the log.
 #[derive(Debug, thiserror::Error)]
 pub enum LogError {
-    /// The file system said no.
+    /// A file system operation failed.
     #[error("cannot {action} the log file {}", path.display())]
     Io {
-        /// What was tried.
+        /// The operation that failed.
         action: &'static str,
-        /// On what.
+        /// The affected path.
         path: PathBuf,
-        /// The system's answer.
         #[source]
         source: io::Error,
     },
-    /// Bytes that were durable are not what was written.
+    /// Data that was durable is corrupt.
     #[error("the log file {} is damaged at byte {offset} ({what}); {REJOIN}", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// The first byte that does not fit.
+        /// Offset of the first invalid byte.
         offset: u64,
-        /// What is wrong there.
+        /// Description of the damage.
         what: &'static str,
     },
-    /// A file or directory that must be there is gone.
+    /// A required file or directory is missing.
     #[error("the log's {} is missing; {REJOIN}", path.display())]
     Missing {
-        /// What is gone.
         path: PathBuf,
     },
-    /// A segment of another fleet or node.
+    /// A segment belongs to another fleet or node.
     #[error(
         "the log file {} was written by node {found_node} of fleet {found_fleet}: it does not \
          belong in this data directory", path.display()
     )]
     WrongIdentity {
-        /// The file.
         path: PathBuf,
-        /// The fleet in it.
+        /// The fleet ID in the segment's header.
         found_fleet: FleetId,
-        /// The node in it.
+        /// The node ID in the segment's header.
         found_node: NodeId,
     },
-    /// Written by a newer program.
+    /// The file was written by a newer release.
     #[error(
         "the log file {} has format version {found}, but this build supports version \
          {LOG_VERSION}: run the newer strongroom that wrote it", path.display()
     )]
     UnsupportedVersion {
-        /// The file.
         path: PathBuf,
-        /// Its version.
+        /// The file's format version.
         found: u8,
     },
-    /// A record longer than any this log takes.
     #[error("a record of {bytes} bytes exceeds the log's limit of {RECORD_BYTES_MAX}")]
     TooLarge {
-        /// Its length.
         bytes: usize,
     },
-    /// An earlier write or sync failed; what is on disk is not known, so nothing more is written.
+    /// An earlier write or sync failed. The state of the disk is unknown, so all further writes are
+    /// rejected.
     #[error(
         "the log is read-only after a failed write ({reason}): repair the disk, then restart the \
          node"
@@ -140,13 +137,12 @@ pub enum LogError {
         /// The first failure.
         reason: String,
     },
-    /// The log was closed.
     #[error("the log is closed")]
     Closed,
 }
 
 impl LogError {
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -166,8 +162,8 @@ impl LogError {
     }
 }
 
-/// Makes an empty log, removing what an earlier attempt left. Only `home` calls this, and only
-/// for a data directory from which nothing can have been acknowledged.
+/// Creates an empty log, removing any files from an earlier attempt. It must be called only while
+/// initializing a data directory, from which nothing can have been acknowledged.
 pub(crate) fn create(disk: &dyn Disk, dir: &Path, owner: HomeIdentity) -> Result<(), LogError> {
     for entry in disk.list(dir).map_err(LogError::io("list", dir))? {
         let path = dir.join(&entry.name);
@@ -178,8 +174,8 @@ pub(crate) fn create(disk: &dyn Disk, dir: &Path, owner: HomeIdentity) -> Result
     disk.sync_dir(dir).map_err(LogError::io("sync", dir))
 }
 
-/// Whether anything was ever written to a log: an attempt to make one that was cut off has not come
-/// so far.
+/// Returns `true` if any record was ever written to the log. An interrupted creation never gets
+/// that far.
 pub(crate) fn was_used(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
     if !disk.exists(dir).map_err(LogError::io("check for", dir))? {
         return Ok(false);
@@ -201,7 +197,7 @@ pub(crate) fn was_used(disk: &dyn Disk, dir: &Path) -> Result<bool, LogError> {
     Ok(false)
 }
 
-/// Checks that a log is there, without reading it.
+/// Checks that a log exists, without reading it.
 pub(crate) fn require(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     let marker = marker::path(dir);
     for path in [dir, &marker] {

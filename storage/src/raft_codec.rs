@@ -1,6 +1,7 @@
-//! Our own bytes for openraft's types, for disk and wire: protobuf behind one version byte, so
-//! that no change inside openraft changes what we wrote. Tags are never reused or renumbered;
-//! the frozen bytes are in `raft_codec_tests.rs`.
+//! Disk and wire encoding of openraft's types: a version byte followed by protobuf.
+//!
+//! The encoding is defined here so that changes inside openraft cannot affect it. Tags are never
+//! reused or renumbered. `raft_codec_tests.rs` pins the encoded bytes.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,50 +13,46 @@ use crate::raft_types::{
     StoredMembership, Vote,
 };
 
-/// The version that this program writes, first byte of every encoding.
+/// The format version that this build writes, stored in the first byte of every encoding.
 pub const CODEC_VERSION: u8 = 1;
 
-/// Why bytes are not what they should be.
+/// An error from decoding a Raft type.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum CodecError {
-    /// No bytes at all.
     #[error("an encoded {what} is empty")]
     Empty {
-        /// What was expected.
+        /// The type being decoded.
         what: &'static str,
     },
-    /// Written by a newer program.
+    /// The data was written by a newer version of strongroom.
     #[error(
         "an encoded {what} has format version {found}, but this build supports version \
          {CODEC_VERSION}: use a newer strongroom"
     )]
     UnsupportedVersion {
-        /// What was expected.
+        /// The type being decoded.
         what: &'static str,
-        /// The version found.
         found: u8,
     },
-    /// Not valid protobuf.
+    /// The data is not valid protobuf.
     #[error("an encoded {what} cannot be read")]
     Malformed {
-        /// What was expected.
+        /// The type being decoded.
         what: &'static str,
-        /// Why.
         #[source]
         source: prost::DecodeError,
     },
-    /// Valid protobuf without a part that every writer writes, or with a contradiction.
+    /// The protobuf is valid, but a required field is missing or inconsistent.
     #[error("an encoded {what} lacks a valid {field}")]
     Field {
-        /// What was expected.
+        /// The type being decoded.
         what: &'static str,
-        /// The part.
         field: &'static str,
     },
 }
 
 impl CodecError {
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -160,9 +157,6 @@ pub fn encode_entry(entry: &Entry) -> Vec<u8> {
 }
 
 /// Decodes a log entry.
-///
-/// # Errors
-/// When the bytes are none, of a newer version, or lack a part.
 pub fn decode_entry(bytes: &[u8]) -> Result<Entry, CodecError> {
     let form: EntryForm = unversioned(bytes, "log entry")?;
     let missing = |field| CodecError::Field { what: "log entry", field };
@@ -185,9 +179,6 @@ pub fn encode_vote(vote: &Vote) -> Vec<u8> {
 }
 
 /// Decodes a vote.
-///
-/// # Errors
-/// When the bytes are none, or of a newer version.
 pub fn decode_vote(bytes: &[u8]) -> Result<Vote, CodecError> {
     let form: VoteForm = unversioned(bytes, "vote")?;
     Ok(Vote {
@@ -196,35 +187,29 @@ pub fn decode_vote(bytes: &[u8]) -> Result<Vote, CodecError> {
     })
 }
 
-/// Encodes a log id.
+/// Encodes a log ID.
 #[must_use]
 pub fn encode_log_id(id: &LogId) -> Vec<u8> {
     versioned(&log_id_form(id))
 }
 
-/// Decodes a log id.
-///
-/// # Errors
-/// When the bytes are none, or of a newer version.
+/// Decodes a log ID.
 pub fn decode_log_id(bytes: &[u8]) -> Result<LogId, CodecError> {
     Ok(log_id(&unversioned(bytes, "log id")?))
 }
 
-/// Encodes a membership with its place in the log.
+/// Encodes a membership and its log ID.
 #[must_use]
 pub fn encode_stored_membership(stored: &StoredMembership) -> Vec<u8> {
     versioned(&stored_membership_form(stored))
 }
 
-/// Decodes a membership with its place in the log.
-///
-/// # Errors
-/// When the bytes are none, of a newer version, or a voter has no address.
+/// Decodes a membership and its log ID. Fails if a voter has no address.
 pub fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership, CodecError> {
     stored_membership(unversioned(bytes, "membership")?)
 }
 
-/// Encodes what a snapshot covers.
+/// Encodes snapshot metadata.
 #[must_use]
 pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Vec<u8> {
     versioned(&SnapshotMetaForm {
@@ -233,10 +218,7 @@ pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Vec<u8> {
     })
 }
 
-/// Decodes what a snapshot covers.
-///
-/// # Errors
-/// When the bytes are none, of a newer version, or lack a part.
+/// Decodes snapshot metadata.
 pub fn decode_snapshot_meta(bytes: &[u8]) -> Result<SnapshotMeta, CodecError> {
     let form: SnapshotMetaForm = unversioned(bytes, "snapshot meta")?;
     let last_membership = form

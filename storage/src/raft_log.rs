@@ -1,7 +1,8 @@
-//! openraft's log storage over the write-ahead log of [`crate::log`]: entries, vote, truncation,
-//! purge. What it adds is the memory between the two: entries are readable when `append` returns,
-//! durable when the callback is called, and cached up to a bound after that.
-//! No other module of this package implements a trait of openraft.
+//! Implements openraft's log storage (entries, vote, truncation, purge) on the write-ahead log in
+//! [`crate::log`].
+//!
+//! This module adds an in-memory index and cache. Entries are readable when `append` returns,
+//! durable when the callback runs, and then cached up to a size limit.
 
 mod memory;
 
@@ -25,32 +26,32 @@ use crate::raft_types::{Entry, LogId, TypeConfig, Vote};
 use crate::spawn::Driver;
 use memory::{Found, Memory};
 
-/// A read of entries for replication stops after about this many bytes: one AppendEntries.
+/// Approximate size limit of a read for replication, which fills one AppendEntries request.
 const LIMITED_READ_BYTES: usize = 1 << 20;
 
-/// The Raft log and vote of a coordinator. Clones are handles to the same log; the last one's
-/// drop stops the writer, [`RaftLogStore::close`] also waits for it.
+/// A coordinator's Raft log and vote. Clones share the same log. Dropping the last clone stops the
+/// writer; [`RaftLogStore::close`] also waits for it to finish.
 #[derive(Clone)]
 pub struct RaftLogStore {
     log: LogHandle,
     memory: Arc<Mutex<Memory>>,
 }
 
-/// Which entries a log holds.
+/// The range of entries in a log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct LogBounds {
     /// The last entry that was deleted because a snapshot covers it.
     pub purged: Option<LogId>,
-    /// The last entry; the purged one when there is none.
+    /// The last entry, or the last purged entry if the log is empty.
     pub last: Option<LogId>,
 }
 
 impl RaftLogStore {
-    /// Opens the log of a data directory, cuts a torn tail off, starts the writer.
+    /// Opens the log in a data directory, truncates a torn tail and starts the writer.
     ///
     /// # Errors
-    /// When anything that was durable is missing or damaged, when it belongs to another fleet or
-    /// node, was written by a newer program, or the disk says no. It never starts empty.
+    /// Fails if durable data is missing or damaged, if the log belongs to another fleet or node, or
+    /// if a newer version wrote it. It never falls back to an empty log.
     pub fn open(home: &DataDir, options: LogOptions, driver: Driver) -> Result<Self, LogError> {
         let (log, recovered) = LogHandle::open(home, options, driver)?;
         let memory =
@@ -58,7 +59,7 @@ impl RaftLogStore {
         Ok(Self { log, memory: Arc::new(Mutex::new(memory)) })
     }
 
-    /// Which entries it holds: what a snapshot store needs to know when it opens.
+    /// Returns the range of entries, which is needed to open the snapshot store.
     #[must_use]
     pub fn bounds(&self) -> LogBounds {
         self.lock().bounds()
@@ -71,37 +72,35 @@ impl RaftLogStore {
         (memory.vote, memory.committed.max(memory.bounds().purged))
     }
 
-    /// How long its fdatasyncs take.
+    /// Returns the fdatasync latency statistics.
     #[must_use]
     pub fn sync_times(&self) -> SyncTimes {
         self.log.sync_times()
     }
 
-    /// Why the log takes no more writes, if one failed: a health check shows it.
+    /// Returns the write failure that stopped the log, if any. Health checks report it.
     #[must_use]
     pub fn poisoned(&self) -> Option<String> {
         self.log.poisoned()
     }
 
-    /// Waits until all that was submitted is durable and the idle marker says so. The writer's
-    /// thread does this by itself; a simulation, which has none, calls it when it is idle.
+    /// Waits until all submitted records are durable and the marker reflects that.
     ///
-    /// # Errors
-    /// When the log is poisoned or closed.
+    /// The writer thread does this automatically. Simulations have no writer thread and call this
+    /// when idle. Fails if the log is poisoned or closed.
     pub async fn settle(&self) -> Result<(), LogError> {
         self.log.settle().await
     }
 
-    /// Stops the writer after all that was submitted is durable and the marker says so. The lock
-    /// of the data directory is free once all handles are dropped, too.
-    ///
-    /// # Errors
-    /// When the log is poisoned.
+    /// Stops the writer once all submitted records are durable and the marker reflects that. The
+    /// data directory lock is released when all handles have been dropped as well. Fails if the log
+    /// is poisoned.
     pub async fn close(&self) -> Result<(), LogError> {
         self.log.close().await
     }
 
-    /// Submits under the memory's lock, so that the order on disk is the order in memory.
+    /// Applies a change and enqueues it under the same lock, so that the order on disk matches the
+    /// order in memory.
     fn submit(&self, change: impl FnOnce(&mut Memory) -> io::Result<Submission>) -> io::Result<()> {
         {
             let mut memory = self.lock();
@@ -122,7 +121,7 @@ impl RaftLogStore {
             change(memory);
             Ok(Submission {
                 records: vec![record],
-                // A caller that went away does not want to know.
+                // The caller may have dropped the receiver.
                 done: Box::new(move |result| drop(sender.send(result.map(drop)))),
                 begins_segment: false,
             })
@@ -133,21 +132,20 @@ impl RaftLogStore {
         }
     }
 
-    /// Goes on in a new file, so that those before can be deleted as soon as all their entries are
-    /// purged: for what must not stay on the disk. Answers its number, which [`RaftLogStore::oldest_file`]
-    /// reaches then.
+    /// Starts a new segment file, so that earlier files can be deleted as soon as their entries are
+    /// purged. Use this to remove data that must not remain on disk.
     ///
-    /// # Errors
-    /// When the log takes no more writes.
+    /// Returns the new file's number. [`RaftLogStore::oldest_file`] reaches that number once the
+    /// earlier files are deleted.
     pub async fn begin_file(&self) -> Result<u64, io::Error> {
         let (sender, receiver) = oneshot::channel();
         self.submit(|memory| {
-            // Any record would do: this one says what is said from time to time anyway.
+            // Any record would work. The commit index is written periodically anyway.
             let committed = memory.committed.as_ref();
             let payload = committed.map_or_else(Vec::new, raft_codec::encode_log_id);
             let done = move |result: Result<Vec<Location>, _>| {
                 let number = result.map(|at| at.first().map_or(0, |location| location.segment));
-                // A caller that went away does not want to know.
+                // The caller may have dropped the receiver.
                 drop(sender.send(number));
             };
             Ok(Submission {
@@ -162,19 +160,19 @@ impl RaftLogStore {
         }
     }
 
-    /// The number of the oldest file that is on the disk.
+    /// Returns the number of the oldest segment file on disk.
     #[must_use]
     pub fn oldest_file(&self) -> u64 {
         self.log.oldest_segment()
     }
 
-    /// Writes a vote, entries that follow the last one, and that all of it is committed, as one
-    /// batch: after a crash it is there as a whole or not at all. For a node that does not run, and
-    /// whose log nobody else writes to.
+    /// Atomically writes a vote, appends `entries` and marks them as committed. After a crash,
+    /// either the whole batch is present or none of it. The node must be stopped, and the log must
+    /// have no other writer.
     ///
     /// # Errors
-    /// When the entries do not follow, or the disk says no; the node must then not be started
-    /// before this was tried again.
+    /// Fails if the entries do not follow the last entry, or on an I/O error. The node must then
+    /// not be started until this call has been retried.
     pub async fn append_whole(&self, vote: Vote, entries: Vec<Entry>) -> Result<(), io::Error> {
         let (sender, receiver) = oneshot::channel();
         self.submit(move |memory| {
@@ -192,7 +190,7 @@ impl RaftLogStore {
             memory.append(entries, sizes.into_iter())?;
             memory.vote = Some(vote);
             memory.committed = Some(last);
-            // A caller that went away does not want to know.
+            // The caller may have dropped the receiver.
             let done = move |result: Result<Vec<Location>, _>| drop(sender.send(result.map(drop)));
             Ok(Submission { records, done: Box::new(done), begins_segment: false })
         })?;
@@ -202,11 +200,8 @@ impl RaftLogStore {
         }
     }
 
-    /// The entries of `[start, end)` that are left, also where the first of them were purged; some of them
-    /// where they are many.
-    ///
-    /// # Errors
-    /// When they cannot be read.
+    /// Returns the unpurged entries in `[start, end)`, even if the start of the range was purged.
+    /// Large ranges are returned only in part.
     pub fn entries_left(&self, start: u64, end: u64) -> io::Result<Vec<Entry>> {
         self.read(start, end, LIMITED_READ_BYTES)
     }
@@ -216,7 +211,8 @@ impl RaftLogStore {
             Cached(Entry),
             Disk(Arc<dyn DiskFile>, Location),
         }
-        // The files are looked up under the lock: a segment outlives its last entry in memory.
+        // Look up the files under the lock: a segment stays open as long as memory holds one of its
+        // entries.
         let sources: Vec<Source> = {
             let memory = self.lock();
             let mut bytes = 0;
@@ -285,7 +281,7 @@ impl RaftLogReader<TypeConfig> for RaftLogStore {
         end: u64,
     ) -> Result<Vec<Entry>, io::Error> {
         let entries = self.entries_left(start, end)?;
-        // They go to a follower, whose log takes no gap: it would stop. One that gets none is sent a snapshot.
+        // A gap would stop the follower. If no entries are returned, it is sent a snapshot instead.
         let is_whole = entries.first().is_none_or(|first| first.log_id.index == start);
         Ok(if is_whole { entries } else { Vec::new() })
     }
@@ -312,7 +308,8 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
-        // Nobody waits for it: after a crash the state is merely replayed from a little earlier.
+        // No need to wait for durability: after a crash, the state is just replayed from slightly
+        // earlier.
         self.lock().committed = committed;
         self.log
             .note_committed(committed.as_ref().map_or_else(Vec::new, raft_codec::encode_log_id));
@@ -381,25 +378,22 @@ impl RaftLogStorage<TypeConfig> for RaftLogStore {
     }
 }
 
-/// What a log holds, read without changing anything: of a coordinator that does not run.
+/// A read-only copy of a stopped coordinator's log.
 #[derive(Debug, Default)]
 pub struct LogContents {
-    /// The entries that are not purged, in order.
+    /// The unpurged entries, in order.
     pub entries: Vec<Entry>,
     /// The last vote.
     pub vote: Option<Vote>,
-    /// The last entry that this node is known to have learned to be committed. More may be: it is
-    /// written from time to time only.
+    /// The last entry recorded as committed. Later entries may also be committed, because this is
+    /// only written periodically.
     pub committed: Option<LogId>,
-    /// Which entries it holds.
     pub bounds: LogBounds,
 }
 
 impl LogContents {
-    /// Reads the log of a data directory, which may be on a [`crate::disk::ReadOnlyDisk`].
-    ///
-    /// # Errors
-    /// As [`RaftLogStore::open`].
+    /// Reads the log in a data directory, which may be on a [`crate::disk::ReadOnlyDisk`]. Fails
+    /// for the same reasons as [`RaftLogStore::open`].
     pub fn read(home: &DataDir) -> Result<Self, LogError> {
         let dir = home.log_dir();
         let recovered = crate::log::look(&**home.disk(), &dir, home.identity())?;
@@ -424,7 +418,8 @@ impl LogContents {
     }
 }
 
-/// The checksums fit, so these bytes are what a program wrote: not this one.
+/// Builds the error for a record that has a valid checksum but cannot be decoded, which means that
+/// a different build wrote it.
 fn not_understood(home: &DataDir, source: raft_codec::CodecError) -> LogError {
     LogError::Io {
         action: "decode a record in",
@@ -444,15 +439,16 @@ fn load(recovered: Recovered, cache_bytes: usize) -> Result<Memory, raft_codec::
         let decoded = raft_codec::decode_entry(&entry.payload)?;
         memory.load(decoded, entry.payload.len(), entry.location, cache_bytes);
     }
-    // A majority may have committed entries that this disk had not synced yet, and a crash took
-    // them: openraft would look for them here, and never start. The leader sends them again.
+    // A quorum may have committed entries that this node lost in a crash before syncing them.
+    // openraft would look for them and fail to start, so clamp the commit index. The leader resends
+    // them.
     let last = memory.bounds().last;
     let is_there = committed.map(|id| id.index) <= last.map(|id| id.index);
     memory.committed = if is_there { committed } else { last };
     Ok(memory)
 }
 
-// Callbacks run outside the lock, so a panic of theirs cannot leave the memory half changed.
+// Callbacks run outside the lock, so a panic in one cannot leave partial state.
 fn lock(memory: &Mutex<Memory>) -> MutexGuard<'_, Memory> {
     memory.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,5 @@
-//! Tokio for openraft, with one thing handed in: the randomness of its election timeouts, which is the
-//! thread's own unless a simulation chose it by [`seed_elections`].
+//! Tokio runtime for openraft with seedable election timeouts. It uses the thread's RNG unless a
+//! simulation calls [`seed_elections`].
 
 use std::cell::Cell;
 use std::future::Future;
@@ -16,13 +16,12 @@ thread_local! {
     static SEED: Cell<Option<u64>> = const { Cell::new(None) };
 }
 
-/// From now on, what openraft draws on this thread follows from `seed`; `None`: from the operating
-/// system again.
+/// Seeds the RNG that openraft uses on this thread. `None` restores OS randomness.
 pub fn seed_elections(seed: Option<u64>) {
     SEED.set(seed);
 }
 
-/// openraft's runtime.
+/// The async runtime that openraft runs on.
 #[derive(Debug)]
 pub struct RaftRuntime(TokioRuntime);
 

@@ -1,56 +1,50 @@
-//! The types openraft is instantiated with. Commands and outcomes are opaque bytes here: what they
-//! mean is coordinator-core's business. Their form on disk and on the wire is in `raft_codec`.
+//! The openraft type configuration. Commands and outcomes are opaque bytes that coordinator-core
+//! interprets. `raft_codec` defines the disk and wire encoding.
 
 use std::fmt;
 
 use bytes::Bytes;
 use serde::{Deserialize, Serialize};
 
-/// An encoded command, as it stands in a log entry. The bytes carry their own version.
+/// An encoded command in a log entry. The encoding includes its own version.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Command(Bytes);
 
 impl Command {
-    /// Wraps encoded bytes.
     #[must_use]
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         Self(bytes.into())
     }
-    /// The encoded bytes.
     #[must_use]
     pub const fn bytes(&self) -> &Bytes {
         &self.0
     }
-    /// Takes the encoded bytes out.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
 }
 
-/// An encoded outcome of a command.
+/// The encoded outcome of a command.
 #[derive(Clone, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Outcome(Bytes);
 
 impl Outcome {
-    /// Wraps encoded bytes.
     #[must_use]
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         Self(bytes.into())
     }
-    /// The encoded bytes.
     #[must_use]
     pub const fn bytes(&self) -> &Bytes {
         &self.0
     }
-    /// Takes the encoded bytes out.
     #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
 }
 
-// openraft prints commands into its traces: their length only, never their content.
+// openraft includes commands in its traces, so print only the length, never the content.
 impl fmt::Display for Command {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "command of {} bytes", self.0.len())
@@ -72,12 +66,12 @@ impl fmt::Debug for Outcome {
     }
 }
 
-/// What the membership knows of a coordinator.
+/// A coordinator's entry in the Raft membership.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Default, Serialize, Deserialize)]
 pub struct Member {
-    /// Its name in the fleet, as its certificate has it.
+    /// The coordinator's name, as in its certificate.
     pub name: String,
-    /// Where its peers reach it: `host:port`.
+    /// The `host:port` address that peers connect to.
     pub address: String,
 }
 
@@ -88,7 +82,7 @@ impl fmt::Display for Member {
 }
 
 openraft::declare_raft_types!(
-    /// openraft, as a fleet uses it.
+    /// The openraft type configuration for coordinators.
     pub TypeConfig:
         D = Command,
         R = Outcome,
@@ -101,22 +95,22 @@ openraft::declare_raft_types!(
 
 /// A log entry.
 pub type Entry = openraft::alias::EntryOf<TypeConfig>;
-/// What a log entry holds.
+/// The payload of a log entry.
 pub type EntryPayload = openraft::alias::EntryPayloadOf<TypeConfig>;
-/// A place in the log, with the leader that wrote it.
+/// A log index and the leader that wrote the entry.
 pub type LogId = openraft::alias::LogIdOf<TypeConfig>;
-/// Term and node of a leader.
+/// A leader's term and node ID.
 pub type LeaderId = openraft::alias::LeaderIdOf<TypeConfig>;
-/// A vote.
+/// A Raft vote.
 pub type Vote = openraft::alias::VoteOf<TypeConfig>;
 /// Voters and learners.
 pub type Membership = openraft::Membership<u64, Member>;
-/// A membership with the place in the log that set it.
+/// A membership and the ID of the log entry that set it.
 pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
-/// What a snapshot covers.
+/// Snapshot metadata: the last log ID and membership that it covers.
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
-/// Makes a log id out of its three numbers.
+/// Builds a log ID from a term, node ID and index.
 #[must_use]
 pub fn log_id(term: u64, node: u64, index: u64) -> LogId {
     LogId { leader_id: LeaderId { term, node_id: node }, index }

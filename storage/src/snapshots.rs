@@ -1,7 +1,9 @@
-//! Raft snapshot files: written beside, synced, read back, renamed, two kept. The content is
-//! opaque here; what it covers ([`crate::raft_types::SnapshotMeta`]) is in the header. A damaged newest file is never
-//! passed over in silence, and where the log no longer reaches back to the one before, opening
-//! fails. The bytes are in `docs/formats-storage.md`.
+//! Raft snapshot files. Each is written to a temporary file, synced, verified and renamed. The two
+//! newest are kept.
+//!
+//! The content is opaque; the header holds the [`crate::raft_types::SnapshotMeta`]. A damaged
+//! newest file is always reported, and opening fails if the log no longer reaches back to the
+//! previous snapshot. See `docs/formats-storage.md` for the format.
 
 mod form;
 mod store;
@@ -22,7 +24,7 @@ pub use store::SnapshotStore;
 pub use stored::{SnapshotReader, StoredSnapshot};
 pub use writer::SnapshotWriter;
 
-/// The version that this program writes.
+/// The snapshot format version that this build writes.
 pub const SNAPSHOT_VERSION: u16 = 1;
 
 /// SHA-256 of a snapshot's content.
@@ -41,95 +43,77 @@ impl std::fmt::Display for SnapshotDigest {
     }
 }
 
-/// A snapshot file that was found damaged when a store opened, and put aside under another name. A
-/// person should know: it is a finding, whatever else works.
+/// A damaged snapshot file that was quarantined (renamed) when the store was opened. It must be
+/// reported as a finding even if everything else works.
 #[derive(Debug, Clone)]
 pub struct DamagedSnapshot {
-    /// Where it is now.
+    /// The path after renaming.
     pub path: PathBuf,
-    /// What is wrong with it.
     pub error: Arc<SnapshotError>,
 }
 
-/// Why a snapshot cannot be written or read.
+/// An error from reading or writing a snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum SnapshotError {
-    /// The file system said no.
     #[error("cannot {action} the snapshot file {}", path.display())]
     Io {
-        /// What was tried.
         action: &'static str,
-        /// On what.
         path: PathBuf,
-        /// The system's answer.
         #[source]
         source: io::Error,
     },
-    /// A file is not what was written.
     #[error("the snapshot file {} is damaged ({what})", path.display())]
     Damaged {
-        /// The file.
         path: PathBuf,
-        /// What is wrong with it.
+        /// A description of the damage.
         what: &'static str,
     },
-    /// What it covers does not read.
     #[error("the snapshot file {} is damaged (cannot decode its metadata)", path.display())]
     Meta {
-        /// The file.
         path: PathBuf,
-        /// Why.
         #[source]
         source: CodecError,
     },
-    /// Written by a newer program.
+    /// The file was written by a newer version of strongroom.
     #[error(
         "the snapshot file {} has format version {found}, but this build supports version \
          {SNAPSHOT_VERSION}: run the newer strongroom that wrote it", path.display()
     )]
     UnsupportedVersion {
-        /// The file.
         path: PathBuf,
-        /// Its version.
         found: u16,
     },
-    /// Of another fleet.
     #[error("the snapshot file {} belongs to another fleet ({found})", path.display())]
     WrongFleet {
-        /// The file.
         path: PathBuf,
-        /// The fleet in it.
         found: FleetId,
     },
-    /// Without this file the state cannot be rebuilt: the log begins after the next older one.
+    /// The state cannot be rebuilt without this file, because the log starts after the previous
+    /// snapshot.
     #[error(
         "cannot rebuild this node's state: {} is missing or damaged, and the log does not reach \
          back to the previous snapshot; {REJOIN}", path.display()
     )]
     Unrecoverable {
-        /// The file, or the directory when there is none at all.
+        /// The file, or the snapshot directory if there is no file.
         path: PathBuf,
-        /// What is wrong with it.
         #[source]
         source: Option<Box<SnapshotError>>,
     },
-    /// A received snapshot is not the one that was sent.
     #[error("the received snapshot has digest {found}, but the sender's has {expected}")]
     WrongDigest {
-        /// Of what was received.
         found: SnapshotDigest,
-        /// Of what was sent.
         expected: SnapshotDigest,
     },
 }
 
 impl SnapshotError {
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Io { source, .. } if disk::is_no_space(source) => Code::NoSpace,
-            // Nothing was written and nothing is lost.
+            // Nothing was written, and no data was lost.
             Self::Io { source, .. } if disk::is_too_many_files(source) => Code::Unavailable,
             Self::Io { .. } => Code::LocalIo,
             Self::Damaged { .. } | Self::Meta { .. } | Self::Unrecoverable { .. } => Code::Damaged,

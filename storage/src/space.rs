@@ -1,5 +1,5 @@
-//! How much space a disk had: a few samples in a file of the data directory, from which the coordinator reckons in how
-//! long there will be none. The file is never synced, and may be deleted at any time.
+//! Stores free disk space samples, from which the coordinator forecasts when the disk will be full.
+//! The file is in the data directory, is never synced, and can be deleted at any time.
 
 use std::io;
 use std::path::Path;
@@ -10,21 +10,18 @@ use crate::disk::{self, Disk};
 
 const FILE: &str = "SPACE";
 
-/// What was free at one time.
+/// Free disk space at one point in time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SpaceSample {
-    /// When, by this node's clock.
+    /// The sample time, according to this node's clock.
     pub at: LogTime,
-    /// Bytes.
     pub free_bytes: u64,
-    /// Files that could still be made; none where the file system does not count them.
+    /// Free inodes, or `None` if the file system does not count them.
     pub free_files: Option<u64>,
 }
 
-/// The samples of a data directory, in the order in which they were written. What does not read as one is left out.
-///
-/// # Errors
-/// As the system reports it; absence is no error.
+/// Reads the samples in the order in which they were written, skipping malformed lines. A missing
+/// file yields no samples.
 pub fn read_samples(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<SpaceSample>> {
     match disk::read_file(disk, &dir.join(FILE)) {
         Ok(content) => Ok(String::from_utf8_lossy(&content).lines().filter_map(parse).collect()),
@@ -33,10 +30,7 @@ pub fn read_samples(disk: &dyn Disk, dir: &Path) -> io::Result<Vec<SpaceSample>>
     }
 }
 
-/// Replaces the samples.
-///
-/// # Errors
-/// As the system reports it; some or all may then be gone.
+/// Replaces the stored samples. On error, some or all samples may be lost.
 pub fn write_samples(disk: &dyn Disk, dir: &Path, samples: &[SpaceSample]) -> io::Result<()> {
     let path = dir.join(FILE);
     disk::remove_if_exists(disk, &path)?;

@@ -1,23 +1,20 @@
-//! How this package gets a thread: through [`Spawn`], handed in, so that a simulation can do
-//! without any. Async tasks are not its business.
+//! Thread creation through the injected [`Spawn`] trait, so that simulations can run without
+//! threads. It does not cover async tasks.
 
 use std::fmt;
 use std::io;
 use std::sync::Arc;
 
-/// Work for a thread of its own.
+/// A closure to run on a dedicated thread.
 pub type Task = Box<dyn FnOnce() + Send + 'static>;
 
 /// Starts threads.
 pub trait Spawn: Send + Sync + fmt::Debug + 'static {
-    /// Runs `task` on a new thread of that name.
-    ///
-    /// # Errors
-    /// When the system gives no thread.
+    /// Runs `task` on a new thread called `name`.
     fn spawn(&self, name: &str, task: Task) -> io::Result<()>;
 }
 
-/// Threads of the operating system.
+/// Spawns OS threads.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ThreadSpawn;
 
@@ -27,18 +24,18 @@ impl Spawn for ThreadSpawn {
     }
 }
 
-/// Where the log's writer runs.
+/// Selects where the log writer runs.
 #[derive(Debug, Clone)]
 pub enum Driver {
-    /// On a thread of its own: writes of many callers share one fdatasync.
+    /// On a dedicated thread. Writes from many callers share one fdatasync.
     Thread(Arc<dyn Spawn>),
-    /// On the caller's thread, before the call returns: no thread, no time, the same order of
-    /// disk operations on every run. For simulations and crash suites.
+    /// On the caller's thread, before the call returns. This uses no threads or timers, so the
+    /// order of disk operations is deterministic. Used by simulations and crash tests.
     Inline,
 }
 
 impl Driver {
-    /// The driver of a real coordinator.
+    /// Returns the driver used in production.
     #[must_use]
     pub fn threads() -> Self {
         Self::Thread(Arc::new(ThreadSpawn))

@@ -1,14 +1,15 @@
-//! Histories of real fleets, and that their checker finds what it should. More of them:
+//! Linearizability tests on real fleets, and tests of the checker itself. For more runs, use
 //! `cargo run --release -p tests --bin histories`.
 
 use tests::binary::workspace;
 use tests::histories::{self, Answer, Call, Kind, Reads, Verdict};
 use tests::skip::skip;
 
-/// Calls as a table: kind, answer, epoch, new point, after which, from when to when (0: no answer).
+/// One call: kind, response, epoch, new backup, parent backup, start time, and end time (0 if there
+/// was no response).
 type Row = (Kind, Answer, u64, u64, u64, u64, u64);
 
-/// What the checker says of these; a point's manifest and mark are told by its number.
+/// Runs the checker on `rows`. A backup's manifest and mark are derived from its number.
 fn verdict(rows: &[Row]) -> Verdict {
     let place = tempfile::tempdir().expect("a directory");
     let file = place.path().join("history.jsonl");
@@ -22,7 +23,7 @@ fn verdict(rows: &[Row]) -> Verdict {
             kind: *kind,
             answer: *answer,
             epoch: *epoch,
-            // Two points after the same one have the same number and another mark.
+            // Two backups with the same parent have the same sequence number but different marks.
             sequence: if *kind == Kind::Commit { after / 10 + 1 } else { point / 10 },
             manifest: format!("{point:02}"),
             mark: *point,
@@ -82,7 +83,7 @@ fn histories_that_are_wrong_are_found_to_be() {
     }
 }
 
-/// Runs that have to show something, and those that may show nothing.
+/// Required number of conclusive runs. The next constant limits the inconclusive ones.
 const RUNS: usize = 2;
 const VOID_MAX: usize = 6;
 

@@ -1,4 +1,5 @@
-//! Honest and hostile clients at once; the long run is `cargo run --release -p tests --bin soak`.
+//! Load test with concurrent well-behaved and hostile clients. For a long run, use
+//! `cargo run --release -p tests --bin soak`.
 
 use std::time::Duration;
 

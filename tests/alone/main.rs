@@ -1,12 +1,12 @@
-//! Tests that want the machine to themselves: what they measure, or cause, would be seen in others. One runs
-//! after the other, before those in `it/`.
+//! Tests that need exclusive use of the machine, because they are sensitive to load or generate it.
+//! They run sequentially, before the tests in `it/`.
 
 mod histories;
 mod load;
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
-/// The turn of one test; given back on drop.
+/// Serializes the tests. The lock is released on drop.
 fn turn() -> MutexGuard<'static, ()> {
     static TURN: Mutex<()> = Mutex::new(());
     TURN.lock().unwrap_or_else(PoisonError::into_inner)

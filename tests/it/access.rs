@@ -1,4 +1,5 @@
-//! Who may do what: no certificate, another fleet's, another cluster's, too low a role.
+//! Authentication and authorization tests: missing certificates, other fleets, other clusters and
+//! insufficient roles.
 
 use bytes::Bytes;
 use proto::identity::{Identity, Party as Who, Role};
@@ -33,7 +34,7 @@ async fn bad_input_strangers_and_other_clusters_get_nothing_and_hear_why() {
     strangers(&fleet).await;
     other_clusters(&fleet, &harbour, &other, &point).await;
     roles(&fleet).await;
-    // Nobody got in the way of who may.
+    // Authorized clients are unaffected.
     status(&fleet.operator(Role::Viewer), &address).await.expect("viewers may look");
     harbour.backup(&address, &[Content::file("a", b"and on")]).await;
     fleet.assert_quiet(&[]);
@@ -50,7 +51,7 @@ async fn strangers(fleet: &Fleet) {
         &["no client certificate", "connect with"],
     );
 
-    // Of another fleet: each side finds the other one out.
+    // With a certificate from another fleet, each side rejects the other.
     let strange = FleetId::random(&SystemRandom);
     let pki = Pki::create(&fleet.scratch("strange"), strange);
     let admin = Who::Operator { name: "eve".to_owned(), role: Role::Admin };
@@ -60,7 +61,7 @@ async fn strangers(fleet: &Fleet) {
     let mixed = Party::trusting(&files, &fleet.pki.ca(), fleet.id);
     let refused = status(&mixed, &address).await;
     assert_refused("signed by another CA", refused, Code::WrongFleet, &["another fleet"]);
-    // Of our own authority, but naming another fleet.
+    // A certificate from this fleet's CA that names another fleet.
     let named = fleet.pki.issue_identity("named", &Identity { fleet: strange, party: admin });
     let refused = status(&Party::trusting(&named, &fleet.pki.ca(), fleet.id), &address).await;
     assert_refused(
@@ -69,7 +70,7 @@ async fn strangers(fleet: &Fleet) {
         Code::WrongFleet,
         &[&strange.short(), &fleet.id.short()],
     );
-    // The same through the command line.
+    // The same check through the CLI.
     let cli = Cli::for_fleet(&fleet.scratch("strange-operator"), &fleet.addresses(), &files);
     let done = cli.run(&["status"]).await;
     done.assert_refused("a stranger's status", Code::WrongFleet, &["another fleet"]);
@@ -110,7 +111,7 @@ async fn other_clusters(
         let refused = read_bundle(&other.party, &address, bundle).await;
         assert_refused("another's bundle", refused, Code::PermissionDenied, &["own agent"]);
     }
-    // Another cluster's upload: not even its existence is told.
+    // The error does not reveal that another cluster's upload exists.
     let lease = harbour.open_upload(&address).await.expect("a lease");
     let files = other.seal(&[Content::file("a", b"not mine")]);
     let refused = other.upload(&address, &lease, &files.config).await;
@@ -132,7 +133,7 @@ async fn other_clusters(
     let mut keys = v1::keys_client::KeysClient::new(other.party.channel(&address));
     let refused = keys.replace_wraps(request).await.answer();
     assert_refused("another's wraps", refused, Code::PermissionDenied, &["role admin"]);
-    // What it holds is its own, and not for long.
+    // An agent can place a hold only on its own backups, and only for a limited time.
     let now = std::time::SystemTime::now().duration_since(std::time::UNIX_EPOCH);
     let now = u64::try_from(now.expect("after 1970").as_millis()).expect("not yet");
     for (who, days, words) in
@@ -151,7 +152,7 @@ async fn other_clusters(
             None => assert_eq!(held.expect("its own point").sequence, point.sequence),
         }
     }
-    // Agents are no operators, and no coordinators.
+    // Agents cannot act as users or coordinators.
     let refused = status(&harbour.party, &address).await;
     assert_refused("an agent's status", refused, Code::PermissionDenied, &["role viewer"]);
     peer_call(fleet, &harbour.party, "an agent").await;
@@ -192,13 +193,13 @@ async fn roles(fleet: &Fleet) {
     };
     let refused = admin.backup(&address).open_agent_session(request).await.answer();
     assert_refused("an admin as agent", refused, Code::PermissionDenied, &["an agent's"]);
-    // A coordinator's certificate reads nobody's data.
+    // A coordinator's certificate does not grant user access.
     let node = fleet.pki.issue("rogue-node", Who::Coordinator(NodeId::new(9)));
     let refused = status(&Party::with(&node), &address).await;
     assert_refused("a node's status", refused, Code::PermissionDenied, &["role viewer"]);
 }
 
-/// What a revocation cannot reach: a coordinator that has not heard of it, and knows nobody who has.
+/// A revocation cannot take effect on an isolated coordinator until it reaches a peer that has it.
 #[tokio::test]
 async fn revoke_reaches_a_coordinator_that_was_cut_off_as_soon_as_it_hears_of_others() {
     let mut fleet = Fleet::start().await;
@@ -212,7 +213,7 @@ async fn revoke_reaches_a_coordinator_that_was_cut_off_as_soon_as_it_hears_of_ot
     };
     stale(&fleet).await.expect("an operator");
     assert!(fleet.node_mut(off).stop().await.success());
-    // Its certificate was made elsewhere, so the fleet has no name like it.
+    // The certificate was issued externally, so the fleet does not know the name.
     let unknown = fleet.admin_cli().run(&["operator", "revoke", "bob"]).await;
     unknown.assert_refused("nobody known", Code::NothingMatches, &["--unlisted"]);
     fleet.admin_cli().json(&["operator", "revoke", "bob", "--unlisted"]).await;

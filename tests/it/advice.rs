@@ -1,4 +1,4 @@
-//! What people are told beside an answer follows what happened, and is not said where it is of no use.
+//! Tests that CLI hints match the situation and are omitted when they would not help.
 
 use std::process::Stdio;
 
@@ -74,14 +74,14 @@ async fn advice_names_the_cluster_that_was_meant() {
     let said = for_people(cli, &["backup", "show", &format!("{name}@99")]).await.stderr;
     assert_eq!(said.matches("backup list").count(), 1, "{said}");
 
-    // A point is named as for `backup show`, or by its cluster.
+    // A backup is selected by its ID, as for `backup show`, or by its cluster.
     for (which, file) in [(&newest, "point.srx"), (&name, "newest.srx")] {
         let file = fleet.scratch("files").join(file);
         let exported = cli.json(&["backup", "export", which, "--out", text(&file)]).await;
         assert_eq!(exported["point"], *newest);
     }
 
-    // Tables have local times.
+    // Tables use local time.
     let _ = cli.json(&["backup", "hold", &newest, "--until", "2033-06-30T10:00:00Z"]).await;
     let mut holds = cli.command_for_people(&["backup", "holds"]);
     holds.env("TZ", "XXX-2");
@@ -94,7 +94,7 @@ async fn advice_of_a_backup_that_is_interrupted_or_loses_its_agent_is_about_the_
     let fleet = Shared::fleet().await;
     let place = fleet.scratch("source");
     let (begun, go) = (place.join("begun"), place.join("go"));
-    // A source that is read for as long as the test wants.
+    // This source blocks until the test releases it.
     let script = format!(
         "touch {begun:?}; while [ -e {begun:?} ] && [ ! -e {go:?} ]; do sleep 0.05; done; echo data"
     );

@@ -1,4 +1,4 @@
-//! What an `agent.toml` means once an agent runs by it.
+//! Tests of how `agent.toml` settings affect a running agent.
 
 use std::path::Path;
 
@@ -6,7 +6,7 @@ use serde_json::Value;
 use tests::wait::until_so;
 use tests::{Agent, Shared, until};
 
-/// Points of the agent's cluster, newest first.
+/// Lists the backups of the agent's cluster, newest first.
 async fn points(agent: &Agent) -> Vec<Value> {
     let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
     listed.as_array().expect("a list").clone()
@@ -34,7 +34,7 @@ async fn agent_without_a_schedule_backs_up_each_source_once_and_says_that_no_mor
     until_so("a finding says so", async || has_finding(&agent, KIND).await).await;
     assert!(agent.log().tail().contains("no backups will run"), "{}", agent.log().tail());
 
-    // A source that is new is not left out until somebody asks; and what is scheduled is no finding.
+    // A new source is backed up without a request, and adding a schedule clears the finding.
     agent.kill();
     let config = std::fs::read_to_string(agent.config()).expect("a config");
     let scheduled = config.replace(unsaid, "[backups]\nschedule = \"0 0 1 1 *\"\n");
@@ -77,7 +77,7 @@ async fn agent_finds_files_by_their_names_whatever_these_look_like() {
     let findings = agent.findings().await;
     let message = findings[0]["message"].as_str().expect("a finding");
     assert_eq!(findings[0]["kind"], "source-pattern-unmatched", "{findings}");
-    // What it matches stays on this machine (invariant K1).
+    // The pattern itself never leaves this machine (invariant K1).
     assert!(message.starts_with("1 pattern") && !findings.to_string().contains("gone"));
     assert!(agent.log().tail().contains("gone [1].conf"), "{}", agent.log().tail());
 }
@@ -108,13 +108,13 @@ async fn agent_tells_that_a_source_is_empty_and_holds_its_last_full_point() {
     assert!(!findings.to_string().contains("secret-plan"), "invariant K1");
     assert_eq!(findings[0]["held_points"], serde_json::json!([full]));
 
-    // It is mounted again.
+    // Remount the volume.
     std::fs::remove_dir(files.join("volume")).expect("removed");
     std::fs::rename(&away, files.join("volume")).expect("moved");
     agent.backup().await;
     assert!(!has_finding(&agent, KIND).await);
 
-    // Somebody says that it was meant, and no agent says otherwise after that.
+    // Once a user clears the finding, a restarted agent does not raise it again.
     unmount();
     agent.backup().await;
     let clear = ["finding", "clear", "--kind", KIND, "--subject", "conf", "--cluster"];

@@ -1,6 +1,9 @@
-//! The rules of `deploy/prometheus` and the queries of `deploy/grafana` against a live fleet. Two real Prometheus
-//! scrape it, one of them with labels of its own on the targets, and both have to answer the same. Every rule fires
-//! while its fault is there, and clears; it waits a second for that, not its real time (`tests::prometheus`).
+//! Tests the alert rules in `deploy/prometheus` and the queries in `deploy/grafana` against a live
+//! fleet.
+//!
+//! Two real Prometheus servers scrape the fleet, one with extra target labels, and both must return
+//! the same results. Every rule must fire during its fault and then clear. `tests::prometheus`
+//! shortens each rule's wait to one second.
 
 use std::collections::BTreeSet;
 use std::io::Write;
@@ -20,9 +23,9 @@ use tests::tmpfs::Tmpfs;
 use tests::wait::{PATIENCE, until, until_so};
 use tests::{Agent, Fleet, RawCluster, Settings};
 
-/// Panels that are empty when all is well. Each is filled by a fault below.
+/// Panels that are empty on a healthy fleet. A fault below fills each of them.
 const EMPTY_WHEN_WELL: [&str; 2] = ["fleet/Findings", "cluster/Findings"];
-/// What people choose in Grafana, and what it fills in by itself.
+/// Values for Grafana's user-selected and built-in variables.
 const VARIABLES: [(&str, &str); 6] = [
     ("$job", "strongroom"),
     ("$member_cluster", "mill"),
@@ -34,14 +37,14 @@ const VARIABLES: [(&str, &str); 6] = [
 const FIRING: &str = "ALERTS{alertstate=\"firing\"}";
 const MIB: u64 = 1 << 20;
 
-/// Those who scrape the fleet.
+/// The two Prometheus servers that scrape the fleet.
 struct Watchers {
     both: [Prometheus; 2],
     queries: Vec<Query>,
     fired: BTreeSet<String>,
 }
 
-/// Waits until `ask` has nothing to object; what it objects in the end is the panic.
+/// Retries `ask` until it succeeds. Panics with its last error on timeout.
 async fn eventually(mut ask: impl AsyncFnMut() -> Result<(), String>) {
     let began = Instant::now();
     tests::wait::until_in(PATIENCE * 2, "Prometheus agrees", async || match ask().await {
@@ -87,7 +90,7 @@ impl Watchers {
         agree.then_some(()).ok_or_else(|| format!("{expression} gives {answers:?}"))
     }
 
-    /// The rule fires, for nothing but what has these labels. `fault` is made again and again until then.
+    /// Repeats `fault` until the rule fires, and only for series with these labels.
     async fn fires_by(
         &mut self,
         rule: &str,
@@ -113,7 +116,7 @@ impl Watchers {
         eventually(async || self.is(FIRING, <[Series]>::is_empty).await).await;
     }
 
-    /// The query of a panel with this number gives `value`, for what has these labels.
+    /// Waits until the panel's query at this index returns `value` for a series with these labels.
     async fn shows(&self, (place, number): (&str, usize), labels: &[(&str, &str)], value: f64) {
         let query = self.queries.iter().filter(|query| query.place == place).nth(number);
         let is_it = |series: &Series| {
@@ -124,7 +127,8 @@ impl Watchers {
         eventually(async || self.is(expression, |found| found.iter().any(is_it)).await).await;
     }
 
-    /// Every query gives numbers with the labels that its panel shows, and the same in both.
+    /// Waits until every query returns numbers with the labels that its panel displays, and both
+    /// servers agree.
     async fn all_panels_are_filled(&self) {
         assert!(self.queries.len() > 80, "{}", self.queries.len());
         for query in &self.queries {
@@ -138,7 +142,7 @@ impl Watchers {
     }
 }
 
-/// What is wrong with the answers to a query while all is well.
+/// Returns the problem, if any, with a query's results on a healthy fleet.
 fn objection(query: &Query, [plain, labelled]: &[Vec<Series>; 2]) -> Option<&'static str> {
     let all = || plain.iter().chain(labelled);
     if EMPTY_WHEN_WELL.contains(&query.place.as_str()) {
@@ -150,7 +154,7 @@ fn objection(query: &Query, [plain, labelled]: &[Vec<Series>; 2]) -> Option<&'st
     if all().any(|series| query.labels.iter().any(|label| series.label(label).is_empty())) {
         return Some("a label is missing");
     }
-    // The two scrape at different moments, and so see different things within a range.
+    // The servers scrape at different times, so the values of range queries differ.
     let is_same = if query.expression.contains('[') {
         all().all(|series| series.labels.keys().eq(plain[0].labels.keys()))
     } else {
@@ -165,7 +169,7 @@ fn objection(query: &Query, [plain, labelled]: &[Vec<Series>; 2]) -> Option<&'st
     (!is_same).then_some("labels on the targets change the answer")
 }
 
-/// Names, kinds and words of a page are as Prometheus advises.
+/// Checks a metrics page with `promtool check metrics`.
 async fn is_well_formed(address: &str) {
     let page = scrape(address).await;
     let mut command = Command::new("promtool");
@@ -176,7 +180,8 @@ async fn is_well_formed(address: &str) {
     assert!(done.status.success(), "{}", String::from_utf8_lossy(&done.stderr));
 }
 
-/// An agent of an empty directory, which has made one point and was then started with metrics.
+/// Enrolls the `mill` agent on an empty directory, takes one backup, and restarts it with metrics
+/// enabled.
 async fn mill(fleet: &Fleet, metrics: &Port) -> Agent {
     let source = fleet.scratch("source");
     std::fs::create_dir_all(&source).expect("made");
@@ -202,7 +207,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
         "[snapshots]\nschedule = \"*/3 * * * * *\"\nto = \"file://{}\"\n[limits]\ncluster_bytes_max = 200000\n",
         snapshots.display()
     );
-    // Disks of their own: what other tests write is no fault.
+    // Use dedicated disks, so that writes by other tests cannot trigger alerts.
     let mut disks = Vec::new();
     for node in NODES {
         let Some(disk) = Tmpfs::mount(&fleet.directory().join(format!("disk-{node}")), 300) else {
@@ -210,7 +215,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
         };
         fleet.node_mut(node).move_data(&disk.path().join("data"));
         fleet.node(node).edit_config("[limits]\n", &section);
-        // All that is made now is four days old later.
+        // Data created now appears four days old once the clock is reset.
         fleet.node_mut(node).set_clock_behind(96);
         disks.push(disk);
     }
@@ -225,7 +230,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     watchers.fires("MetricsAbsent", &[]).await;
     watchers.fires("NoLeader", &[("job", "strongroom")]).await;
 
-    // Four days later. No snapshot could ever be saved, and another cluster is backed up.
+    // Four days later, no snapshot has ever been saved, and a second cluster is backed up.
     NODES.into_iter().for_each(|node| fleet.node_mut(node).set_clock_behind(0));
     fleet.start_all();
     fleet.ready().await;
@@ -250,11 +255,11 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     watchers.fired.insert("StrongroomFindingWarning".to_owned());
     watchers.shows(("fleet/Findings", 0), &is_empty, 1.0).await;
     watchers.shows(("cluster/Findings", 0), &is_empty[1..], 1.0).await;
-    // It knows its last good backup from before its start.
+    // The agent remembers its last good backup across the restart.
     let known = "time() - strongroom_agent_last_good_backup_timestamp_seconds < 600";
     eventually(async || watchers.is(known, |found| found.len() == 1).await).await;
 
-    // All is well.
+    // Make the fleet healthy.
     let file = agent.source.join("a");
     std::fs::write(&file, noise(20_000, 1)).expect("written");
     agent.backup().await;
@@ -281,7 +286,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     }
 
     watchers.look_back(Ranges::Real);
-    // More than the cluster may store.
+    // Exceed the cluster's quota.
     std::fs::write(&file, noise(300_000, 3)).expect("written");
     let fail = async || assert_ne!(agent.try_backup().await.exit, 0);
     watchers.fires_by("AgentBackupsFail", &of_mill, fail).await;
@@ -293,7 +298,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     let elect = async || fleet.lead(next.next().expect("for ever")).await;
     watchers.fires_by("LeaderChangesOften", &[], elect).await;
 
-    // Something else takes a disk, but for half of its reserve.
+    // Fill one disk until only half of its reserve is free.
     let third = fleet.node(3).metrics_address();
     let of_third = [("instance", third.as_str())];
     let other = disks[2].path().join("other");
@@ -309,7 +314,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     watchers.shows(("fleet/Time until disk full", 0), &[], 0.0).await;
     std::fs::remove_file(other).expect("removed");
 
-    // One follower is gone, and the other stands still: the leader goes on, and reaches nobody.
+    // Kill one follower and pause the other, so that the leader runs without a quorum.
     let leader = fleet.leader().await;
     let [gone, last] = Fleet::others(leader);
     fleet.node_mut(gone).kill();
@@ -319,7 +324,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     fleet.node_mut(last).pause();
     watchers.fires("NoLeader", &[]).await;
     watchers.shows(may_fail, &[], -1.0).await;
-    // Who is left remembers a leader, and has none.
+    // The remaining node remembers a leader but no longer has one.
     fleet.node_mut(leader).kill();
     fleet.node_mut(last).resume();
     let state = ("coordinators/Coordinators", 0);
@@ -329,7 +334,7 @@ async fn alerts_fire_and_clear_and_every_panel_shows_a_live_fleet() {
     watchers.look_back(Ranges::Short);
     fleet.start_all();
     fleet.ready().await;
-    // Silence is also what is left of metrics that are not there.
+    // Missing metrics would also silence the alerts, so check that they are present.
     watchers.shows(may_fail, &[], 1.0).await;
     watchers.are_silent().await;
     until_so("each has a leader", async || {

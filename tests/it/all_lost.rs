@@ -1,6 +1,8 @@
-//! Every coordinator is lost: the page for it followed word by word, from a snapshot and three shares
-//! of the recovery key to a fleet of two. Its agent, restarted meanwhile, goes on, and stays with the new
-//! fleet when the old one comes back.
+//! Runs the disaster recovery runbook for the loss of all coordinators, from a snapshot and three
+//! recovery key shares to a two-node fleet.
+//!
+//! An agent that restarts during the recovery resumes backups, and stays with the new fleet when
+//! the old one returns.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -20,7 +22,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// An agent that was set up by hand.
+/// A manually configured agent.
 struct Agent {
     directory: PathBuf,
     process: Option<Process>,
@@ -36,7 +38,7 @@ impl Agent {
         let id: ClusterId =
             registered["cluster_id"].as_str().expect("an id").parse().expect("an id");
         let tls = fleet.certify("agent", Who::Agent(id));
-        // The root stays when the hosts are gone.
+        // Copy the root certificate so that it survives the loss of the hosts.
         let ca = directory.join("ca.pem");
         std::fs::copy(&tls.ca, &ca).expect("copied");
         let config = format!(
@@ -104,7 +106,8 @@ async fn operations_all_lost_is_followed_word_by_word() {
     agent.start().await;
     assert_eq!(agent.backup().await, 1);
     let first = Tree::read(&source);
-    // Once the first admin enrolled anew: his first certificate is void in every snapshot from then on.
+    // Re-enroll the first admin, so that the original certificate is revoked in every later
+    // snapshot.
     let again = ["operator", "add", "admin", "--role", "admin", "--again"];
     let token = fleet.json(0, &again).await["token"].as_str().expect("a token").to_owned();
     let _ = fleet.operate(0, &["operator", "enroll", &token]).await.success();
@@ -123,7 +126,7 @@ async fn operations_all_lost_is_followed_word_by_word() {
         ["new-1", "new-2"].map(|name| fleet.directory().join(name)),
     );
     let addresses = ports.each_ref().map(Port::address);
-    // Somebody gives the agent the new address at once, and starts it while there is nobody.
+    // Give the agent the new address early, and start it before any coordinator is running.
     drop(agent.process.take());
     let config = agent.directory.join("agent.toml");
     let changed = std::fs::read_to_string(&config).expect("read");
@@ -181,7 +184,7 @@ async fn operations_all_lost_is_followed_word_by_word() {
     Cli::alone().run(&arguments).await.success().json();
     assert_same(&first, &Tree::read(&out));
 
-    // The old fleet comes back. It stands first in the agent's list, and in an operator's.
+    // The old fleet returns. It is listed first in both the agent's and a user's configuration.
     std::fs::rename(&away, fleet.hosts[0].directory()).expect("the host is back");
     fleet.hosts[0].start();
     fleet.serves().await;

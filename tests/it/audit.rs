@@ -1,5 +1,5 @@
-//! Who did, or was refused, what is in the audit log of every coordinator, stays there whatever happens
-//! to one of them, and cannot be changed unseen.
+//! Audit log tests. Every coordinator records accepted and refused actions, the log survives the
+//! loss of a node, and tampering is detected.
 
 use std::path::{Path, PathBuf};
 
@@ -17,16 +17,16 @@ use tests::{Answer, Cli, Fleet, Party, RawCluster, Settings};
 
 use crate::restart::bundles_of;
 
-/// Entries of a closed segment.
+/// Number of entries in a closed segment.
 const SEGMENT: u64 = 1024;
-/// A name that only who has a key may see (K1).
+/// An item name that must be visible only with a key (K1).
 const ITEM: &str = "very-secret-item-name";
 
 fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// The command line of an operator who asks one node.
+/// Returns a CLI for a user with `role` that connects to one node.
 fn cli_at(fleet: &Fleet, node: u64, role: Role) -> Cli {
     let name = format!("{}-at-{node}", role.as_str());
     let operator = fleet.operator(role);
@@ -39,7 +39,7 @@ async fn list(cli: &Cli, more: &[&str]) -> Vec<Value> {
     cli.json(&arguments).await.as_array().expect("a list").clone()
 }
 
-/// Every node that runs has the whole log, and the same.
+/// Asserts that every running node has the same intact log. Returns the number of the last entry.
 async fn assert_whole(fleet: &Fleet, asked: u64) -> u64 {
     let seen = cli_at(fleet, asked, Role::Viewer).json(&["audit", "verify"]).await;
     assert_eq!(seen["verdict"], "good", "{seen}");
@@ -68,12 +68,12 @@ async fn register_refused(party: &Party, address: &str) {
     assert_refused("registering", refused, Code::PermissionDenied, &["role admin"]);
 }
 
-/// The entries of these that say so, newest first.
+/// Returns the entries with this action and error code, newest first.
 fn all<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> Vec<&'a Value> {
     entries.iter().filter(|e| e["act"] == act && e["code"].as_str() == code).collect()
 }
 
-/// The one entry of these that says so.
+/// Returns the only entry with this action and error code.
 fn one<'a>(entries: &'a [Value], act: &str, code: Option<&str>) -> &'a Value {
     match all(entries, act, code)[..] {
         [entry] => entry,
@@ -87,12 +87,12 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
     let mut harbour = RawCluster::register_at(&fleet, "harbour", 2).await;
     let point = harbour.backup(&fleet.address(1), &[Content::file(ITEM, b"and its content")]).await;
     let (viewer, admin) = (fleet.operator(Role::Viewer), fleet.operator(Role::Admin));
-    // Refused before anything could reach the log, each through another node than it was said by.
+    // These requests are refused before they reach the Raft log, each on a different node.
     register_refused(&viewer, &fleet.address(3)).await;
     let status = v1::GetStatusRequest { stale: false, brief: false };
     let refused = harbour.party.fleet(&fleet.address(2)).get_status(status).await.answer();
     assert_refused("an agent's status", refused, Code::PermissionDenied, &["role viewer"]);
-    // Refused by the state.
+    // This request is refused by the state machine.
     let request = v1::RegisterClusterRequest {
         write_id: Some(admin.write_id()),
         name: "harbour".to_owned(),
@@ -101,7 +101,7 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
     };
     let refused = admin.fleet(&fleet.address(1)).register_cluster(request).await.answer();
     assert_refused("a taken name", refused, Code::AlreadyExists, &["harbour"]);
-    // What is read out is an act, once.
+    // Reading a backup's bundles produces a single audit event.
     for bundle in bundles_of(&point) {
         read_bundle(&viewer, &fleet.address(3), bundle).await.expect("viewers may read");
     }
@@ -158,15 +158,16 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
         (&read["actor"]["role"], &read["subject"]["cluster"]),
         (&"viewer".into(), &"harbour".into())
     );
-    // Recorded before they are done, once for each try.
+    // These are recorded before they run, once per attempt.
     assert_eq!(all(&entries, "save-snapshot", None)[0]["actor"]["via_node_id"], follower);
     assert_eq!(all(&entries, "transfer-leader", None)[0]["subject"]["node_id"], follower);
-    // It begins with the fleet's own: founded at the level that has the log, or raised to it after.
+    // The first entry is the fleet's initialization, or the raise to the feature level that has the
+    // audit log.
     let first = entries.last().expect("one");
     assert!(first["act"] == "raise-level" || first["act"] == "init-fleet", "{first}");
     assert_eq!((&first["number"], &first["actor"]["kind"]), (&1.into(), &"coordinator".into()));
 
-    // The same from every node, whole after each was killed.
+    // Every node returns the same intact log after being killed.
     let mut before = assert_whole(&fleet, 1).await;
     for node in tests::fleet::NODES {
         fleet.node_mut(node).kill();
@@ -179,7 +180,7 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
         assert_eq!(&seen[seen.len() - entries.len()..], &entries[..], "through node {node}");
     }
     filters(&fleet, &entries).await;
-    // An agent sees nothing of it, and that it asked is in it.
+    // An agent cannot read the audit log, and its attempts are recorded.
     let mut client = AuditClient::new(harbour.party.channel(&fleet.address(1)));
     let refused = client.list_acts(v1::ListActsRequest::default()).await.answer();
     assert_refused("an agent", refused, Code::PermissionDenied, &["role viewer"]);
@@ -191,7 +192,7 @@ async fn audit_of_acts_and_refusals_is_the_same_on_every_node_and_outlives_each(
         !list(&viewer_cli, &["--act", "list-acts", "--refused"]).await.is_empty()
     })
     .await;
-    // A node that joins anew has all of it.
+    // A newly joined node gets the entire log.
     let new = fleet.add_node().await;
     until_so("the new node has it", async || {
         let seen = viewer_cli.json(&["audit", "verify"]).await;
@@ -232,14 +233,14 @@ async fn filters(fleet: &Fleet, all: &[Value]) {
     refused.assert_refused("no such cluster", Code::ClusterNotFound, &["nowhere"]);
 }
 
-/// Has the fleet's log grow to this many entries at least, as fast as it goes.
+/// Adds at least `entries` audit events as fast as possible.
 async fn fill(fleet: &Fleet, entries: u64) {
     let workers = (0..32_u64).map(|worker| {
         let party = fleet.operator(Role::Admin);
         let address = fleet.address(1 + worker % 3);
         async move {
             for _ in 0..entries.div_ceil(32) {
-                // Between two leaders it is said again.
+                // Retry during leader changes.
                 while let Err(error) = confirm_time(&party, &address).await {
                     assert!(error.is_retryable(), "{}: {error}", error.code());
                     tokio::time::sleep(std::time::Duration::from_millis(50)).await;
@@ -296,7 +297,7 @@ async fn audit_segments_are_carried_recomputed_and_no_byte_of_them_changes_unsee
 
     export_and_snapshot(&fleet, &viewer).await;
 
-    // A byte of a stopped node's file: found when it starts, and mended from a peer.
+    // Corrupt a byte on a stopped node. It is detected at startup and repaired from a peer.
     fleet.node_mut(2).stop().await;
     let file = segments(&fleet, 2)[0].clone();
     let good = std::fs::read(&file).expect("read");
@@ -305,7 +306,7 @@ async fn audit_segments_are_carried_recomputed_and_no_byte_of_them_changes_unsee
     finding_stands(&fleet, 1, "audit-segment-damaged", 2).await;
     until_so("it is mended", async || std::fs::read(&file).is_ok_and(|now| now == good)).await;
     assert_whole(&fleet, 2).await;
-    // Of one that runs: whoever verifies hears of it, nothing of it is listed, and it is mended.
+    // Corrupt a byte on a running node. Verification reports it, and the file is repaired.
     let file = segments(&fleet, 3)[0].clone();
     flip(&file, 9000);
     let at_3 = cli_at(&fleet, 3, Role::Viewer);
@@ -314,13 +315,13 @@ async fn audit_segments_are_carried_recomputed_and_no_byte_of_them_changes_unsee
     until_so("it is mended", async || std::fs::read(&file).is_ok_and(|now| now == good)).await;
     finding_stands(&fleet, 1, "audit-segment-damaged", 3).await;
     assert_whole(&fleet, 3).await;
-    // A file that is gone comes back too.
+    // A deleted file is also restored.
     fleet.node_mut(1).stop().await;
     std::fs::remove_file(&segments(&fleet, 1)[1]).expect("removed");
     fleet.start_node(1).await;
     until_so("it is back", async || segments(&fleet, 1).len() == 2).await;
 
-    // A node that joins gets a snapshot of the state, and the files from its peers.
+    // A joining node gets a snapshot of the state, and fetches the files from its peers.
     let new = fleet.add_node().await;
     until_so("the new node has the files", async || segments(&fleet, new).len() == 2).await;
     until_so("and all of the log", async || {
@@ -341,7 +342,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     assert_eq!(seen["head"], exported["head"], "{seen}");
     let refused = viewer.run(&["audit", "export", &export]).await;
     refused.assert_refused("an existing file", Code::AlreadyExists, &["audit.jsonl"]);
-    // That it was exported is in the next one, which goes on from this one.
+    // The next export continues this one and includes the event for it.
     viewer.json(&["audit", "export", "--out", &later]).await;
     let seen = alone.json(&["audit", "verify", &later, "--continues", &export]).await;
     assert_eq!(seen["continues"], exported["head"], "{seen}");
@@ -350,7 +351,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
     viewer.json(&["audit", "verify", "--continues", &later]).await;
     let refused = alone.run(&["audit", "verify", &export, "--continues", &later]).await;
     refused.assert_refused("of before", Code::Rollback, &["--continues"]);
-    // Whatever is changed in it is found.
+    // Every kind of tampering is detected.
     let text = std::fs::read_to_string(&export).expect("read");
     let lines: Vec<&str> = text.lines().collect();
     let other_name = text.replacen("\"name\":\"test\"", "\"name\":\"eve\"", 1);
@@ -374,7 +375,7 @@ async fn export_and_snapshot(fleet: &Fleet, viewer: &Cli) {
         refused.assert_refused(what, Code::Damaged, &["bad.jsonl"]);
     }
 
-    // A snapshot carries it whole; a flipped byte is found.
+    // A snapshot contains the entire audit log, and a flipped bit is detected.
     let saved = at("fleet.snapshot");
     let operator = cli_at(fleet, 2, Role::Operator);
     let shown = operator.json(&["snapshot", "save", "--out", &saved]).await;
@@ -407,7 +408,7 @@ async fn audit_of_a_flood_of_refusals_is_a_few_entries() {
         !list(&cli, &["--act", "register-cluster", "--refused"]).await.is_empty()
     })
     .await;
-    // By the state, too.
+    // Refusals by the state machine are aggregated too.
     let harbour = RawCluster::register(&fleet, "harbour").await;
     for _ in 0..100 {
         let request = v1::OpenUploadRequest {
@@ -423,11 +424,11 @@ async fn audit_of_a_flood_of_refusals_is_a_few_entries() {
     let flood = list(&cli, &["--act", "register-cluster", "--refused", "--limit", "0"]).await;
     assert!(flood.len() <= 2, "{flood:#?}");
     let by_state = list(&cli, &["--act", "open-upload", "--refused", "--limit", "0"]).await;
-    // The test may last over the end of a minute.
+    // The test may span a minute boundary.
     assert!((1..=2).contains(&by_state.len()), "{by_state:#?}");
     let after = assert_whole(&fleet, 1).await;
     assert!(after - before < 12, "{before} to {after}");
-    // Who has no certificate is only counted.
+    // Requests without a certificate are only counted in a metric.
     let nobody = Party::without_certificate(&fleet.pki.ca(), fleet.id);
     let status = v1::GetStatusRequest { stale: true, brief: false };
     for _ in 0..5 {
@@ -436,10 +437,10 @@ async fn audit_of_a_flood_of_refusals_is_a_few_entries() {
     }
     let page = scrape(&fleet.node(3).metrics_address()).await;
     assert!(page.contains("\nstrongroom_unauthenticated_refusals_total 5\n"), "{page}");
-    // What was counted of the flood may come meanwhile.
+    // Aggregated counts from the flood may have been recorded in the meantime.
     let now = assert_whole(&fleet, 3).await;
     assert!(now - after <= 2, "{after} to {now}");
-    // A coordinator's certificate is a party like others where it has no business.
+    // A coordinator's certificate is audited like any other principal when it is denied.
     let node = fleet.pki.issue("rogue", Who::Coordinator(proto_types::NodeId::new(9)));
     let refused = Party::with(&node).fleet(&fleet.address(1)).get_status(status).await.answer();
     assert_refused("a node's status", refused, Code::PermissionDenied, &["role viewer"]);
@@ -447,7 +448,7 @@ async fn audit_of_a_flood_of_refusals_is_a_few_entries() {
         !list(&cli, &["--actor", "coordinator 9", "--refused"]).await.is_empty()
     })
     .await;
-    // So is an agent that plays the coordinator.
+    // So is an agent that calls the peer API.
     let mut peer = v1::peer_client::PeerClient::new(harbour.party.channel(&fleet.address(1)));
     let vote = v1::RaftMessage { payload: bytes::Bytes::new() };
     let refused = peer.vote(vote).await.answer();

@@ -1,4 +1,4 @@
-//! The certificate authority changes while everything runs, by the page.
+//! Runs the CA rotation runbook on a live fleet.
 
 use std::path::PathBuf;
 
@@ -14,7 +14,7 @@ use tests::{Answer, Founded, Party, Runbook};
 
 use crate::enroll::{Enrolled, cluster_token, enroll_operator, loopback, operate, text};
 
-/// What somebody makes who took a coordinator's files: an admin of his own.
+/// Issues an admin certificate with a CA key stolen from a coordinator.
 fn thief(fleet: &Founded, authority: &(String, String)) -> TlsFiles {
     let (chain, key) = authority;
     let authority = Intermediate::from_pem(chain.as_bytes(), key).expect("an authority");
@@ -49,7 +49,7 @@ fn left(status: &Value) -> Vec<String> {
 #[tokio::test]
 async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() {
     let mut fleet = Founded::found(loopback(2)).await;
-    // Certificates of two minutes, so that agents look every ten seconds.
+    // With two-minute certificates, agents check for renewal every ten seconds.
     assert!(fleet.hosts[0].stop().await.success());
     let config = fleet.hosts[0].directory().join("coordinator.toml");
     let said = std::fs::read_to_string(&config).expect("coordinator.toml");
@@ -100,7 +100,7 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
     assert!(shown.contains("used by      agent quay"), "{shown}");
     let refused = fleet.operate(0, &["fleet", "authority", "end"]).await;
     refused.assert_refused("somebody is left", Code::Conflict, &["authority status"]);
-    // One comes with the next verb, the other when it is started.
+    // The user renews on the next command, and the agent when it starts.
     let _ = operate(&ann, &["status"]).await.success();
     quay.start().await;
     until_so("everybody has", async || left(&status(&fleet).await).is_empty()).await;
@@ -110,7 +110,7 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
 
     until_so("nothing is left to do", async || !overlaps(&fleet).await).await;
 
-    // On the connection that was open, and on a new one.
+    // The stolen certificate is rejected on the existing connection and on a new one.
     let refused = open.get_status(request).await.answer();
     // If the coordinator has closed the connection meanwhile, the new handshake fails instead.
     let code = refused.expect_err("the CA is no longer trusted").code();
@@ -127,7 +127,7 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
     }
     let _ = operate(&ann, &["status"]).await.success();
 
-    // The intermediate alone, and one that is off is left behind. It comes back by a token.
+    // Rotate only the intermediate CA and leave a stopped agent behind. It re-enrolls with a token.
     drop(quay.process.take());
     let mut again = vec!["fleet", "authority", "rotate", "--keep-root"];
     for share in &shares {
@@ -151,7 +151,7 @@ async fn authority_changes_by_the_page_while_backups_go_on_and_a_thief_is_out() 
         });
         assert!(done.await.json()["sequence"].as_u64() > Some(1));
     }
-    // All of it after a restart of both, from their files.
+    // Both coordinators restart from their files with all of this state.
     for host in [0, 1] {
         assert!(fleet.hosts[host].stop().await.success());
     }

@@ -1,5 +1,5 @@
-//! Bundles in a bucket, over a real S3 server: the store by itself, and a fleet that moves its
-//! bundles there and back while it works.
+//! Tests of bundle storage on a real S3 server: the store in isolation, and a fleet that migrates
+//! its bundles to the bucket and back while running.
 
 use std::io::{Read, Write};
 use std::sync::Arc;
@@ -23,12 +23,12 @@ use tests::points::noise;
 
 use crate::restart::bundles_of;
 
-/// A fleet whose coordinators know a bucket of this server.
+/// Starts a fleet whose coordinators are configured with a bucket on `s3`.
 async fn fleet_with(s3: &S3) -> Fleet {
     fleet_with_more(s3, "").await
 }
 
-/// The same with more sections of their configs.
+/// Starts a fleet with a bucket on `s3` and the extra config sections in `more`.
 pub(crate) async fn fleet_with_more(s3: &S3, more: &str) -> Fleet {
     let mut fleet = Fleet::prepare(Settings::default()).await;
     for id in tests::fleet::NODES {
@@ -40,7 +40,7 @@ pub(crate) async fn fleet_with_more(s3: &S3, more: &str) -> Fleet {
     fleet
 }
 
-/// What `fleet bundles status` says once it is so.
+/// Polls `fleet bundles status` until `is_so` accepts it, and returns that status.
 pub(crate) async fn moved(fleet: &Fleet, what: &str, is_so: impl Fn(&Value) -> bool) -> Value {
     until_in(Duration::from_secs(180), what, async || {
         let status = fleet.admin_cli().json(&["fleet", "bundles", "status"]).await;
@@ -59,7 +59,7 @@ pub(crate) fn is_seen_since(answer: &Value, time: Timestamp) -> bool {
     seen.is_some_and(|seen| seen.as_millisecond() >= time.as_millisecond())
 }
 
-/// Every bundle of these points, from every node that runs.
+/// Asserts that every running node serves every bundle of these backups.
 async fn assert_readable(fleet: &Fleet, points: &[v1::Point]) {
     let viewer = fleet.operator(Role::Viewer);
     for node in fleet.running() {
@@ -77,15 +77,16 @@ fn files_on_disks(fleet: &Fleet) -> usize {
     fleet.running().into_iter().map(|node| fleet.node(node).bundle_files().len()).sum()
 }
 
-/// Whose bucket it is.
+/// The object that records which fleet owns the bucket.
 const MARKER: &str = "bundles/strongroom.json";
 
-/// Objects that are bundles.
+/// Lists the objects that are bundles.
 pub(crate) fn objects(s3: &S3) -> Vec<String> {
     lasting(s3).into_iter().filter(|name| name != MARKER).collect()
 }
 
-/// All but the catalog, and the signs that coordinators leave for each other.
+/// Lists all objects except the catalog and the probe objects that coordinators write for each
+/// other.
 fn lasting(s3: &S3) -> Vec<String> {
     let all = s3.objects("bundles").into_iter();
     all.filter(|name| !name.starts_with("bundles/signs/") && !name.starts_with("bundles/catalog/"))
@@ -107,7 +108,7 @@ fn bucket_store_conforms_on_a_real_s3_server() {
     };
     conformance::run(store);
 
-    // Long ones go in parts, and what rots is noticed.
+    // Large bundles use multipart uploads, and corruption is detected.
     let store = store();
     let content: Vec<u8> = noise(PART_BYTES * 2 + 4321, 5);
     let id = BundleId::of(&content);
@@ -124,7 +125,7 @@ fn bucket_store_conforms_on_a_real_s3_server() {
     s3.put(&name, &rotten);
     assert_eq!(store.verify(&id).expect_err("damaged").code(), Code::Damaged);
 
-    // Who is not let in hears it, without the secret.
+    // Wrong credentials produce an error that does not include the secret.
     let mut wrong = s3.settings("c1");
     wrong.options.insert("AWS_SECRET_ACCESS_KEY".to_owned(), "another".to_owned());
     let bucket = Bucket::open(&wrong, runtime.handle().clone()).expect("settings");
@@ -143,7 +144,7 @@ async fn bucket_a_fleet_moves_there_and_back_under_backups_and_leader_kills() {
         let contents = [Content::file("a", &noise(60_000, seed))];
         points.push(harbour.backup(&fleet.address(1), &contents).await);
     }
-    // Somebody backs up all the time, through whichever node answers.
+    // Run backups continuously, rotating through the nodes.
     let addresses = fleet.addresses();
     let enough = Arc::new(AtomicBool::new(false));
     let stop = enough.clone();
@@ -158,7 +159,7 @@ async fn bucket_a_fleet_moves_there_and_back_under_backups_and_leader_kills() {
             match harbour.try_backup(address, &[Content::file("a", &content)]).await {
                 Ok(point) => points.push(point),
                 Err(error) => {
-                    // A kill may leave the agent behind the head it committed.
+                    // After a kill, the agent may not know that its last commit succeeded.
                     let is_over = error.is_retryable()
                         || matches!(error.code(), Code::StaleHead | Code::BundleNotDurable);
                     assert!(is_over, "backup refused: {}: {error}", error.code());
@@ -172,7 +173,7 @@ async fn bucket_a_fleet_moves_there_and_back_under_backups_and_leader_kills() {
 
     let begun = fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
     assert_eq!(begun["home"], "bucket", "{begun}");
-    // In the middle, the leader dies; the next one goes on.
+    // Kill the leader during the migration. The next leader continues it.
     until_so("some bundles are there", async || objects(&s3).len() > 2).await;
     let leader = fleet.leader().await;
     fleet.node_mut(leader).kill();
@@ -193,14 +194,15 @@ async fn bucket_a_fleet_moves_there_and_back_under_backups_and_leader_kills() {
     let (mut harbour, written) = writer.await.expect("no backup failed");
     assert!(written.len() > 5, "{} backups under way", written.len());
     points.extend(written);
-    // What uploads that the kills cut off left there goes when the next point is committed.
+    // Objects from uploads that the kills interrupted are deleted when the next backup is
+    // committed.
     until_so("the agent knows its head", async || {
         harbour.open_session(&fleet.address(1)).await.is_ok()
     })
     .await;
     points.push(harbour.backup(&fleet.address(1), &[Content::file("a", b"the last")]).await);
     until_so("no object is left", async || objects(&s3).is_empty()).await;
-    // Without the bucket, everything is there.
+    // Everything is readable without the bucket.
     s3.set(Mood::Down);
     assert_readable(&fleet, &points).await;
 }
@@ -213,7 +215,7 @@ async fn invariant_b2_what_ended_uploads_left_in_the_bucket_is_deleted_and_nothi
     fleet.admin_cli().json(&["fleet", "bundles", "--to", "bucket"]).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let address = fleet.address(2);
-    // Uploaded whole and never committed; the same content again under another lease is committed.
+    // Upload the same content under two leases, and commit only the second.
     let files = harbour.seal(&[Content::file("a", &noise(90_000, 1))]);
     let first = harbour.open_upload(&address).await.expect("an upload opens");
     for sealed in files.all() {
@@ -249,7 +251,7 @@ async fn bucket_that_is_away_refuses_in_words_and_works_again_by_itself() {
     let s3 = S3::start(directory.path());
     let fleet = fleet_with(&s3).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    // Of another fleet, until somebody looks.
+    // The bucket belongs to another fleet until its marker is removed.
     s3.put(
         MARKER,
         br#"{"format":"strongroom bucket","version":1,"fleet":"000102030405060708090a0b0c0d0e0f"}"#,
@@ -266,7 +268,7 @@ async fn bucket_that_is_away_refuses_in_words_and_works_again_by_itself() {
     let [sealed, ..] = files.all();
     let address = fleet.address(1);
     let trying = harbour.upload(&address, &lease, sealed);
-    // The coordinator tries for a while by itself.
+    // The coordinator retries internally for a while.
     let refused = tokio::time::timeout(Duration::from_secs(1), trying).await;
     assert!(!matches!(refused, Ok(Ok(_))), "nothing was acknowledged");
     s3.set(Mood::Good);
@@ -284,7 +286,7 @@ async fn bucket_that_is_away_refuses_in_words_and_works_again_by_itself() {
     refused.assert_refused("no bucket", Code::InvalidConfig, &["[bucket]"]);
 }
 
-/// A fleet whose bundles are in the bucket, and a cluster of it.
+/// Starts a fleet that stores its bundles in the bucket, and registers a cluster.
 async fn in_bucket(s3: &S3) -> (Fleet, RawCluster) {
     let fleet = fleet_with(s3).await;
     let harbour = RawCluster::register(&fleet, "harbour").await;
@@ -293,7 +295,7 @@ async fn in_bucket(s3: &S3) -> (Fleet, RawCluster) {
     (fleet, harbour)
 }
 
-/// As a share that is not mounted, or an endpoint that knows no object.
+/// Simulates an unmounted share, or an endpoint that has none of the objects.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_that_is_another_one_costs_no_bundle_and_takes_none() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -344,7 +346,7 @@ async fn bucket_fleet_knows_a_voter_that_lost_its_disk_though_it_held_no_bundle(
     assert!(last.contains("error[DAMAGED]") && last.contains("rejoin"), "{last}");
 }
 
-/// Keys are rotated and tokens end while a coordinator runs for months.
+/// Keys are rotated and tokens expire while a coordinator runs for months.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_credentials_that_change_are_used_without_a_restart() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -360,7 +362,7 @@ async fn bucket_credentials_that_change_are_used_without_a_restart() {
         fleet.admin_cli().run(&["fleet", "bundles", "--to", "bucket"]).await.exit == 0
     })
     .await;
-    // Each node looks into its file by itself.
+    // Each node reloads its credentials file independently.
     for node in fleet.running() {
         let _ = fleet.node(node).log().wait_for("bucket_credentials_changed", |_| true).await;
     }
@@ -388,7 +390,7 @@ async fn bucket_object_that_rots_is_a_finding_and_named_as_lost() {
         bytes[middle] ^= 1;
         s3.put(&name, &bytes);
     };
-    // A scrub reads every object again, whatever was read a moment ago.
+    // A scrub rereads every object, even one that was just read.
     let rotten = bundles_of(&second).into_iter().find(|id| !bundles_of(&point).contains(id));
     let rotten = rotten.expect("a bundle of its own");
     rot(rotten);
@@ -399,7 +401,7 @@ async fn bucket_object_that_rots_is_a_finding_and_named_as_lost() {
     let id = bundles_of(&point)[0];
     let of = |name: &str| name.contains(&id.to_string());
     rot(id);
-    // Through a node that has not read it yet.
+    // Read through a node that has not read this bundle yet.
     let viewer = fleet.operator(Role::Viewer);
     let refused = read_bundle(&viewer, &fleet.address(3), id).await.expect_err("it is damaged");
     assert_eq!(refused.code(), Code::BundleNotFound, "{refused}");
@@ -414,12 +416,13 @@ async fn bucket_object_that_rots_is_a_finding_and_named_as_lost() {
     assert!(aside.iter().any(|name| of(name)), "{aside:?}");
 }
 
-/// Somebody else cleans up there, a lifecycle rule ends, an older version is put back.
+/// Simulates external changes: a manual cleanup, a lifecycle expiration, or the restore of an older
+/// version.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_called_proved() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    // One snapshot a year, and the first at once.
+    // The schedule is yearly, but the first snapshot is saved immediately.
     let snapshots =
         format!("[snapshots]\nschedule = \"0 0 1 1 *\"\n{}", s3.config("to", "snapshots"));
     let fleet = fleet_with_more(&s3, &snapshots).await;
@@ -462,7 +465,7 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
 
     s3.remove(&first);
 
-    // Gone: whoever asks next is told, and nothing is built on it.
+    // The next request reports a missing object, and no new backup builds on it.
     let name = largest();
     let content = s3.read(&name);
     s3.remove(&name);
@@ -478,19 +481,20 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
     let message = until("a finding names the points", told).await;
     assert!(message.ends_with(": harbour@1"), "{message}");
 
-    // Put back, it counts again.
+    // The object is accepted again once it is put back.
     s3.put(&name, &content);
     until_so("it is taken back", async || {
         points().await == [point(2, whole), point(1, whole)] && told().await.is_none()
     })
     .await;
 
-    // Cut short, and written anew with as many bytes.
+    // Truncate an object, then overwrite it with different content of the same size.
     let changes: [fn(&mut Vec<u8>); 2] = [|bytes| bytes.truncate(1000), |bytes| bytes[5000] ^= 1];
     for change in changes {
         // An object that was put back has two names until the leader deletes the unused one.
         moved(&fleet, "only needed objects are left", |s| is_settled(s, "bucket")).await;
-        // What is written with as many bytes is told from what was seen before.
+        // A same-size overwrite is detected by comparison with the previous listing, so take one
+        // first.
         assert_eq!(points().await, [point(2, whole), point(1, whole)]);
         let name = largest();
         let content = s3.read(&name);
@@ -511,7 +515,7 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
     let second = until("a snapshot that was removed is made anew", saved).await;
     assert_ne!(first, second);
 
-    // Nobody can look: nothing is lost, and nothing is proved.
+    // While the bucket is unreachable, no backup is reported as lost or as complete.
     s3.set(Mood::Down);
     let unseen = (false, Some(0), false);
     until_so("the listing fails", async || {
@@ -526,8 +530,8 @@ async fn bucket_that_changed_under_the_fleet_is_looked_at_before_anything_is_cal
         .await;
 }
 
-/// Opens a bucket whose store is on loopback, asks for the size of `a/b`, and gives the head of the one
-/// request that came, in lower case.
+/// Opens a bucket on a loopback server, requests the size of `a/b`, and returns the request's head
+/// in lowercase.
 fn asked(url: &str, options: &[(&str, &str)]) -> String {
     proto::tls::install_crypto_provider();
     let listener = std::net::TcpListener::bind("127.0.0.1:0").expect("a free port");
@@ -567,7 +571,7 @@ fn bucket_of_gcs_and_azure_is_made_from_their_own_credentials() {
     assert!(head.starts_with("head /vault/fleet/a/b "), "{head}");
     assert!(head.contains("authorization: sharedkey home:"), "{head}");
 
-    // Without them, and with such as are none, it is said what is missing and no secret is told.
+    // Invalid credentials produce an error that does not include the secret.
     let runtime = tokio::runtime::Runtime::new().expect("a runtime");
     for (url, name, value) in [
         ("gs://vault", "GOOGLE_SERVICE_ACCOUNT_KEY", "hunter2"),

@@ -1,5 +1,5 @@
-//! A coordinator whose bucket is another place than the others': a share that is not mounted there, a copy of it,
-//! another endpoint in its config.
+//! Tests for a coordinator whose bucket differs from its peers', for example because of an
+//! unmounted share, a copy, or a different endpoint.
 
 use std::path::Path;
 use std::time::Duration;
@@ -14,7 +14,8 @@ use tests::{Fleet, RawCluster, S3, Settings, until};
 
 use crate::bucket::{is_settled, moved};
 
-/// Per point its number, whether a bundle is absent, and whether it was seen in the bucket, as this node says it.
+/// Returns, for each backup as this node reports it: the sequence number, whether a bundle is
+/// missing, and whether it was checked against the bucket.
 async fn points(fleet: &Fleet, node: u64) -> Vec<(u64, bool, bool)> {
     let mut catalog = fleet.operator(Role::Viewer).catalog(&fleet.address(node));
     let listed = catalog.list_points(v1::ListPointsRequest::default()).await.answer();
@@ -22,21 +23,21 @@ async fn points(fleet: &Fleet, node: u64) -> Vec<(u64, bool, bool)> {
     points.map(|p| (p.sequence, p.absent_bundles > 0, p.bucket_seen_ms > 0)).collect()
 }
 
-/// What a finding says of where this node writes.
+/// Returns the message of this node's `bucket-differs` finding, if any.
 async fn told(fleet: &Fleet, node: u64) -> Option<String> {
     let findings = fleet.status(1).await.findings.into_iter();
     let mut of_node = findings.filter(|f| f.kind == "bucket-differs" && f.node_id == node);
     of_node.next().map(|finding| finding.message)
 }
 
-/// A server, and what a coordinator's config says of it.
+/// Starts an S3 server and returns it with its coordinator config.
 fn store(directory: &Path) -> (S3, String) {
     let s3 = S3::start(directory);
     let config = s3.config("url", "bundles");
     (s3, config)
 }
 
-/// A fleet whose coordinators have these buckets, in their order; the first one leads.
+/// Starts a fleet with one bucket config per coordinator, and makes the first one the leader.
 async fn fleet_with(buckets: [&str; 3]) -> Fleet {
     let mut fleet = Fleet::prepare(Settings::default()).await;
     for (id, bucket) in (1..).zip(buckets) {
@@ -82,7 +83,7 @@ async fn bucket_of_which_one_coordinator_has_a_copy_proves_nothing_there_and_los
     fleet.node(3).edit_config(&right, &wrong);
     fleet.start_node(3).await;
 
-    // It has the mark, and all that was there when it was made.
+    // The copy has the marker and every object that existed when it was made.
     let lost = harbour.try_backup(&fleet.address(3), &[Content::file("a", b"into the copy")]).await;
     let lost = lost.expect_err("the others would not find it");
     assert_eq!(lost.code(), Code::Unavailable, "{lost}");

@@ -1,4 +1,4 @@
-//! Buckets that cannot be listed, are listed slowly, or lack bulk deletion.
+//! Tests for buckets that cannot be listed, are listed slowly, or lack bulk deletion.
 
 use std::time::Duration;
 

@@ -1,5 +1,6 @@
-//! Buckets as providers have them: accounts with few rights, Object Lock, limits of copies and parts, requests
-//! that hang or collide, and hosts that lack something. MinIO judges what it can.
+//! Tests of provider-specific bucket behavior: restricted permissions, Object Lock, copy and part
+//! limits, hanging or conflicting requests, and misconfigured hosts. MinIO is used where it can
+//! check the behavior.
 
 use std::io::Write;
 use std::time::Duration;
@@ -27,7 +28,7 @@ use crate::restart::bundles_of;
 const TO_BUCKET: [&str; 4] = ["fleet", "bundles", "--to", "bucket"];
 const YEARLY: &str = "schedule = \"0 0 1 1 *\"";
 
-/// The policy that the manual advises, for this prefix and without a right.
+/// Returns the IAM policy from the manual for `prefix`, with the permission `without` removed.
 fn policy(prefix: &str, without: &str) -> Value {
     let page = std::fs::read_to_string(workspace().join("docs/buckets.md")).expect("the page");
     let block = page.split("```json").nth(1).and_then(|rest| rest.split("```").next());
@@ -41,7 +42,7 @@ fn policy(prefix: &str, without: &str) -> Value {
     policy
 }
 
-/// A server of the tests, and what it takes to ask it without a fleet.
+/// A test S3 server and a runtime for using it without a fleet.
 struct Store {
     s3: S3,
     runtime: Runtime,
@@ -78,7 +79,7 @@ fn put(store: &BucketBundleStore, content: &[u8]) -> Result<BundleId, BundleErro
     store.finish(&id, bytes).map(|()| id)
 }
 
-/// A short object, by the way of long ones.
+/// Writes a small object with a multipart upload.
 fn put_in_parts(bucket: &Bucket, name: &str) -> Result<(), String> {
     let mut writer = bucket.writer(name, 4).map_err(|error| error.to_string())?;
     writer
@@ -97,7 +98,8 @@ async fn fleet_with(sections: &str) -> Fleet {
     fleet
 }
 
-/// Why bundles cannot go to the bucket. Asked once: the command line goes on asking for half a minute.
+/// Returns the error from moving bundles to the bucket. Calls the API directly, because the CLI
+/// would retry for 30 seconds.
 async fn refusal_to_move(fleet: &Fleet) -> String {
     let (admin, home) = (fleet.operator(Role::Admin), v1::BundleHome::Bucket.into());
     let request = v1::SetBundleHomeRequest { write_id: Some(admin.write_id()), home };
@@ -107,7 +109,7 @@ async fn refusal_to_move(fleet: &Fleet) -> String {
     refused.to_string()
 }
 
-/// A fleet hears which right it lacks, and does all its work with those of the manual.
+/// Checks that the documented permissions are sufficient, and that errors name a missing one.
 async fn works_with_the_manuals_rights(s3: &S3) {
     s3.allow(&policy("fleet", ""));
     let (bundles, snapshots) = (s3.config("url", "fleet/bundles"), s3.config("to", "fleet/saved"));
@@ -159,13 +161,13 @@ async fn bucket_of_minio_with_object_lock_works_with_the_manuals_rights_and_keep
         let refused = open("other").put_new("one", vec![1]).expect_err("not below its prefix");
         assert!(refused.to_string().contains("s3:PutObject"), "{refused}");
 
-        // In parts, each with its checksum; and copied so.
+        // Both the upload and the quarantine copy use parts, each with a checksum.
         let store = bundles(open("fleet/long"));
         let id = put(&store, &noise(PART_BYTES + 99, 2)).expect("a long one");
         store.quarantine(&id).expect("put aside");
         assert_eq!(store.quarantined().expect("a list")[0].bytes, PART_BYTES as u64 + 99);
 
-        // What the fleet's account deletes, the bucket's owner gets back.
+        // The bucket's owner can recover an object that the fleet's account deleted.
         store.delete(&id).expect("deleted");
         assert_eq!(s3.objects("fleet/long"), Vec::<String>::new());
         let hex = id.to_string();
@@ -196,7 +198,7 @@ fn bucket_tells_a_free_name_from_a_forbidden_one_and_both_from_wrong_credentials
             assert!(!error.is_not_found() && error.to_string().contains(right), "{error}");
         }
     }
-    // That an upload cannot be given up either does not hide why it failed.
+    // A failure to abort the upload must not hide the original error.
     store.s3.allow(&policy("fleet", "s3:AbortMultipartUpload"));
     store.s3.rules().parts_max = Some(0);
     let error = put_in_parts(&bucket, "long").expect_err("no part is taken");
@@ -222,7 +224,8 @@ fn bucket_gets_checksums_unless_it_knows_none_or_is_said_to() {
     let refused = without.put_new("three", vec![1]).expect_err("without one").to_string();
     assert!(refused.contains("Object Lock requires a checksum"), "{refused}");
 
-    // Such a store worked before any were sent, and goes on without anybody's help.
+    // A store without checksum support worked before checksums were sent, and must keep working
+    // without configuration.
     store.s3.rules().wants_checksums = false;
     store.s3.rules().knows_no_checksums = true;
     put_in_parts(&store.bucket(|_| {}), "four").expect("in parts");
@@ -256,7 +259,7 @@ fn bucket_takes_an_object_that_usual_parts_cannot_hold_and_puts_it_aside_without
     let aside = format!("fleet/quarantine/{id}-3");
     assert_eq!(store.s3.objects("fleet"), [aside.as_str()]);
     assert!(store.s3.read(&aside) == content);
-    // No store is trusted to have made a copy when it answers: Azure may not have.
+    // Server-side copy is never used, because Azure may respond before the copy is complete.
     assert_eq!(store.count(Ask::Copy), 0);
 }
 
@@ -295,7 +298,7 @@ fn bucket_request_that_hangs_is_sent_again() {
         (Ask::List, Fault::Stalled),
         (Ask::Begin, Fault::Silent),
         (Ask::Part, Fault::Silent),
-        // Longer than any other request may take.
+        // Longer than the timeout for any other request.
         (Ask::Join, Fault::Slow(SILENCE * 4)),
     ];
     let bundles = bundles(bucket.clone());
@@ -352,7 +355,7 @@ async fn bucket_on_a_system_without_root_certificates_names_the_package_that_the
     );
 }
 
-/// As `ProtectSystem=strict` shows it.
+/// Simulates systemd's `ProtectSystem=strict`.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn bucket_or_snapshots_in_a_read_only_directory_name_the_line_for_the_unit() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -395,7 +398,8 @@ async fn bucket_that_refuses_is_waited_for_with_pauses_and_few_lines() {
         };
         until("the agent logs the retry", async || is_logged().then_some(())).await;
         let (told, asked) = (lines(), s3.rules().asked.len());
-        // Time itself is what is measured: without pauses there were some hundred tries in it.
+        // This sleep is the measurement window. Without backoff, several hundred attempts fit in
+        // it.
         tokio::time::sleep(Duration::from_secs(3)).await;
         let puts = s3.rules().asked[asked..].iter().filter(|ask| **ask == Ask::Put).count();
         assert!(puts < 40 && lines() < told + 8, "{puts} puts: {}", agent.log().tail());

@@ -1,5 +1,5 @@
-//! Recovery from the bucket after all coordinators are lost: backups made after the snapshot, and
-//! backups of the snapshot that retention has pruned since.
+//! Tests of recovery from the bucket after all coordinators are lost. They cover backups made after
+//! the snapshot, and backups in the snapshot that retention has since pruned.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,7 +15,7 @@ use tests::{Agent, Fleet};
 use crate::bucket::{is_settled, moved};
 use crate::retention::{agent_of, assert_restores, change, founded, numbers, text, until_left};
 
-/// A fleet that keeps its last two backups and has a directory as its bucket.
+/// Starts a fleet that keeps its last two backups and uses a directory as its bucket.
 async fn fleet_with_bucket(bucket: &Path) -> Fleet {
     founded(&format!("[bucket]\nurl = \"file://{}\"\n", text(bucket))).await
 }
@@ -55,7 +55,7 @@ async fn assert_newest(fleet: &Fleet, agent: &Agent, expected: &Tree) {
     assert_same(expected, &Tree::read(to.path()));
 }
 
-/// The files below a directory of the bucket, without the coordinators' own.
+/// Lists the files under a bucket directory, except the coordinators' probes and catalog.
 fn files(directory: &Path) -> BTreeSet<PathBuf> {
     let entries = walkdir::WalkDir::new(directory).into_iter();
     let is_own = |entry: &walkdir::DirEntry| {
@@ -76,7 +76,7 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     let bucket = tempfile::tempdir().expect("a directory");
     let mut fleet = fleet_with_bucket(bucket.path()).await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
-    // Small enough to travel in the Raft log.
+    // This backup is small enough to be stored inline in the Raft log.
     assert_eq!(agent.backup().await, 1);
     let first = Tree::read(&agent.source);
     move_to_bucket(&fleet).await;
@@ -91,7 +91,7 @@ async fn backups_after_the_snapshot_survive_losing_all_coordinators() {
     cli.json(&["backup", "hold", "harbour@5", "--until", "1h"]).await;
     cli.json(&["cluster", "rotate-kek", "harbour"]).await;
     cli.json(&["cluster", "rotate-dek", "harbour"]).await;
-    // The agent learns of the orders with this backup, and carries them out in the next.
+    // The agent receives the rotation requests with this backup, and performs them in the next.
     agent.backup().await;
     let late = Agent::enrol(&fleet, "late", &fleet.scratch("late"), &[]).await;
     std::fs::write(late.source.join("file"), "enrolled after the snapshot").expect("written");
@@ -147,7 +147,7 @@ async fn pruned_objects_stay_until_a_newer_snapshot_is_saved() {
     save_snapshot(&fleet, "second").await;
     let status = moved(&fleet, "backup 2 is deleted", |status| is_settled(status, "bucket")).await;
     assert_eq!(status["objects_kept_for_snapshots"], 0);
-    // All but `strongroom.json` are bundles.
+    // All files except `strongroom.json` are bundles.
     assert_eq!(status["bundles"], files(bucket.path()).len() - 1);
     until_so("the catalog is compacted", async || files(&bucket.path().join("catalog")).len() == 2)
         .await;

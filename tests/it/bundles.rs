@@ -1,5 +1,5 @@
-//! Bundles on disk: majority before the point (B1), removal only when nobody needs them (B2),
-//! damage found and healed (B3).
+//! Tests of bundles on disk: stored on a quorum before the commit (B1), deleted only when
+//! unreferenced (B2), and repaired when damaged (B3).
 
 use std::path::PathBuf;
 
@@ -21,7 +21,7 @@ fn holders_on_disk(fleet: &Fleet, bundle: BundleId) -> Vec<u64> {
     NODES.into_iter().filter(|node| fleet.node(*node).bundle_path(bundle).is_file()).collect()
 }
 
-/// Files that belong to a bundle on a node, whole or partial.
+/// Returns a node's complete and partial files for a bundle.
 fn traces(fleet: &Fleet, node: u64, bundle: BundleId) -> Vec<PathBuf> {
     let name = bundle.to_string();
     let files = fleet.node(node).bundle_files();
@@ -53,8 +53,8 @@ async fn invariant_b1_a_point_needs_every_bundle_on_a_majority_whatever_the_comm
     fleet.ready().await;
     if on_disk.is_file() {
         assert_eq!(holders_on_disk(&fleet, files.config.id()), [leader]);
-        // The commit claims that all three have it. Asked through the one that has it, nobody
-        // else can confirm.
+        // The commit claims that all three nodes have the bundle, but only the node that receives
+        // the request does.
         let request = cluster.commit_request(&lease, cluster.changed(&files));
         let refused = cluster.party.backup(&address).commit_point(request).await.answer();
         let short = files.config.id().to_string();
@@ -64,7 +64,7 @@ async fn invariant_b1_a_point_needs_every_bundle_on_a_majority_whatever_the_comm
     let points = fleet.operator(Role::Viewer).catalog(&address).list_points(request).await;
     assert!(points.answer().expect("a read").points.is_empty(), "nothing was committed");
 
-    // Sent again it reaches the others too, and the point comes into being.
+    // A second upload reaches the other nodes, and the commit succeeds.
     cluster.upload(&address, &lease, &files.config).await.expect("taken by a majority");
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let point = cluster.commit(&address, request).await.expect("committed");
@@ -90,7 +90,7 @@ async fn invariant_b2_files_of_an_ended_upload_go_everywhere_and_of_a_live_one_n
     let ended_files = ended.seal(&[Content::file("a", &noise(2_000_000, 3))]);
     let ended_lease = ended.open_upload(&address).await.expect("a lease");
     ended.upload(&address, &ended_lease, &ended_files.key).await.expect("taken");
-    // And one of which only the half has come.
+    // Add a bundle that is only half uploaded.
     let half = ended_files.config.file.len() / 2;
     let sending =
         ended.begin(&fleet.address(2), RawCluster::begin_of(&ended_lease, &ended_files.config, 0));
@@ -106,7 +106,7 @@ async fn invariant_b2_files_of_an_ended_upload_go_everywhere_and_of_a_live_one_n
         .await;
     }
 
-    // A node that is away when the upload ends does its part when it is back.
+    // A node that is down when the upload ends cleans up when it returns.
     let away = Fleet::others(fleet.leader().await)[0];
     assert!(fleet.node_mut(away).stop().await.success());
     let other = fleet.address(Fleet::others(away)[0]);
@@ -134,7 +134,7 @@ async fn invariant_b2_files_of_an_ended_upload_go_everywhere_and_of_a_live_one_n
     }
     let late = ended.upload(&address, &ended_lease, &ended_files.wraps).await;
     assert_refused("an ended lease", late, Code::LeaseGone, &[]);
-    // The live one still ends in a point.
+    // The active upload can still be committed.
     let mut live = live;
     for sealed in live_files.all() {
         live.upload(&address, &live_lease, sealed).await.expect("taken");
@@ -163,7 +163,7 @@ async fn invariant_b3_a_flipped_bit_is_found_on_read_and_on_scrub_and_healed_fro
             .is_ok_and(|bytes| BundleId::of(&bytes) == bundle)
     };
 
-    // On read: after a restart nothing is believed to be whole without having been read.
+    // Detection on read. After a restart, no bundle is assumed intact until it has been read.
     assert!(fleet.node_mut(2).stop().await.success());
     for bundle in &bundles {
         fleet.node(2).flip_bit(*bundle);
@@ -178,7 +178,7 @@ async fn invariant_b3_a_flipped_bit_is_found_on_read_and_on_scrub_and_healed_fro
     let found = fleet.node(2).log().named("damage_on_read");
     assert_eq!(found.len(), bundles.len(), "each damage is told once");
 
-    // On scrub, of a running node.
+    // Detection by a scrub of a running node.
     for bundle in &bundles {
         fleet.node(3).flip_bit(*bundle);
     }
@@ -189,7 +189,7 @@ async fn invariant_b3_a_flipped_bit_is_found_on_read_and_on_scrub_and_healed_fro
     let report = scrub(&operator, &fleet.address(1)).await.expect("a report");
     assert_eq!((report.checked, report.missing, report.repaired), (4, 1, 1));
 
-    // Who asks while it is brought for somebody else waits for it too.
+    // Concurrent readers all wait for the same fetch.
     std::fs::remove_file(fleet.node(1).bundle_path(bundles[0])).expect("removed");
     let address = fleet.address(1);
     let reads = (0..8).map(|_| read_bundle(&operator, &address, bundles[0]));
@@ -241,7 +241,7 @@ async fn invariant_b3_damage_on_all_nodes_is_a_clear_error_and_a_finding() {
     assert_eq!(finding.severity(), v1::Severity::Critical);
     assert!(finding.subject.contains(&short) && finding.message.contains(&short));
     assert!(!finding.remedy.is_empty());
-    // Nothing else suffered: the cluster goes on.
+    // The cluster can still take backups.
     cluster.backup(&fleet.address(3), &[Content::file("a", b"a new one")]).await;
     fleet.assert_quiet(&["damage_on_read", "scrub_found"]);
 }

@@ -1,4 +1,5 @@
-//! Snapshots under fire; the long run is `cargo run --release -p tests --bin canary`.
+//! Tests coordinator snapshots under concurrent writes and faults. For a long run, use
+//! `cargo run --release -p tests --bin canary`.
 
 use tests::canary::{self, Options};
 
@@ -8,7 +9,8 @@ async fn invariant_s1_canary_five_snapshots_under_writes() {
     let options = Options { snapshots: 5, seed, only: None, filler_bytes: 16 << 20, tell: false };
     let report = canary::run(options).await;
     assert!(report.wrong.is_empty(), "seed {seed}: {:#?}", report.wrong);
-    // The third kills the leader, the fifth cuts it off; whatever happens, the verb gets its file in the end.
+    // The leader is killed during the third snapshot and partitioned during the fifth. The command
+    // must still produce every file.
     assert_eq!((report.good, report.failed), (5, 0), "seed {seed}: {report:?}");
     assert!(report.writes > 0, "{report:?}");
 }

@@ -1,4 +1,4 @@
-//! What changed, and when, in files: the lines of `backup history` and `backup diff`, and `changes` over clusters.
+//! Tests of file change tracking: `backup history`, `backup diff`, and `changes` across clusters.
 
 use std::os::unix::fs::PermissionsExt;
 use std::process::Command;
@@ -18,17 +18,17 @@ async fn with_keys(agents: &[&Agent], mut command: Command) -> Done {
     done
 }
 
-/// What a verb prints for people, with these agents' keys.
+/// Runs a command with these agents' cluster keys and human-readable output.
 pub(crate) async fn for_people(agents: &[&Agent], arguments: &[&str]) -> Done {
     with_keys(agents, agents[0].cli.command_for_people(arguments)).await
 }
 
-/// The same for programs.
+/// Runs a command with these agents' cluster keys and returns its JSON output.
 pub(crate) async fn for_programs(agents: &[&Agent], arguments: &[&str]) -> Value {
     with_keys(agents, agents[0].cli.command(arguments)).await.success().json()
 }
 
-/// The entry of a list that has this text at a place.
+/// Returns the list entry whose value at the JSON pointer equals `text`.
 pub(crate) fn entry<'v>(list: &'v Value, pointer: &str, text: &str) -> &'v Value {
     let mut all = list.as_array().expect("a list").iter();
     let found = all.find(|one| one.pointer(pointer).is_some_and(|found| found == text));
@@ -45,7 +45,7 @@ fn write(agent: &Agent, path: &str, content: impl AsRef<[u8]>) {
     std::fs::write(path, content).expect("written");
 }
 
-/// A cluster with a directory, in which `*.key` are keys.
+/// Enrolls a cluster with a directory source in which `*.key` files are keys.
 async fn cluster(fleet: &Fleet, name: &str) -> Agent {
     Agent::enrol(fleet, name, &fleet.scratch(&format!("{name}/source")), &["*.key"]).await
 }
@@ -79,7 +79,7 @@ async fn changes_of_files_are_lines_and_those_of_keys_are_hidden() {
     assert!(said.contains("\n    - soup\n    + stew\n") && !said.contains('\u{1b}'));
     let brief = for_people(&[&agent], &[&history[..], &["--brief"]].concat()).await.success();
     assert!(!brief.stdout.contains("soup"));
-    // Each has a key bundle of its own.
+    // Each version has its own key bundle.
     let keys =
         for_people(&[&agent], &["backup", "history", "safe.key", "--cluster", &agent.cluster])
             .await;
@@ -99,7 +99,7 @@ async fn changes_of_files_are_lines_and_those_of_keys_are_hidden() {
     let nowhere = open(&agent, &[&diff[..], &["-n", "shop"]].concat()).await;
     nowhere.assert_refused("no such namespace", Code::NothingMatches, &["-n shop"]);
 
-    // Of exported files some points are missing, as of a fleet that has removed them.
+    // A set of exports can have gaps, like a fleet that has pruned backups.
     let mut from = vec!["backup".to_owned(), "history".into(), "menu".into()];
     for name in [&points[1], &point(&agent, private)] {
         let file = fleet.scratch("files").join(name);
@@ -179,7 +179,7 @@ async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
         json!([["till", ["dock@2"], ["deleted"]], ["web", ["quay@2", "dock@1"], ["changed"]]])
     );
     assert_eq!(groups[1]["changes"][0]["lines"][4], "+ port = 2");
-    // The time of the directory in which something was deleted.
+    // The omitted change is the modification time of the directory that lost a file.
     assert_eq!(
         (each(&answer["clusters"], "cluster"), &answer["left_out"]),
         (json!(["dock", "quay"]), &json!(1))
@@ -190,7 +190,7 @@ async fn changes_over_clusters_are_grouped_and_none_is_left_out_in_silence() {
     assert_eq!(each(&early["groups"], "within"), json!(["web"]));
     assert_eq!(each(&early["groups"][0]["clusters"], "new_point"), json!(["dock@2"]));
 
-    // Without the key of one, the others are told, and that one is named.
+    // Without one cluster's key, the others are still reported, and the unreadable one is named.
     let part = for_people(&[dock, lab], &["changes", "--since", &times[0]]).await;
     assert_eq!(part.exit, i32::from(Code::Partial.exit_code()));
     for said in [
@@ -253,7 +253,7 @@ async fn changes_are_told_across_a_loss_of_keys() {
     assert!(one.stdout.contains(&format!("NOT READ: {}: ", point(&agent, 1))));
 }
 
-/// `STRONGROOM_CHANGES=FILES,POINTS` makes a measurement of it.
+/// Set `STRONGROOM_CHANGES=FILES,POINTS` to run this as a benchmark.
 #[tokio::test]
 async fn changes_of_many_points_are_each_found_once() {
     let size = std::env::var("STRONGROOM_CHANGES").unwrap_or_else(|_| "100,25".to_owned());
@@ -268,7 +268,7 @@ async fn changes_of_many_points_are_each_found_once() {
     (0..files).for_each(|number| write(&agent, &name(number), content(number, 0)));
     let mut last = agent.backup().await;
     for round in 1..points {
-        // Each tenth change is of one file.
+        // Every tenth change modifies the same file.
         let number = if round % 10 == 0 { 0 } else { 1 + round * 37 % (files - 1) };
         write(&agent, &name(number), content(number, round));
         last = agent.backup().await;

@@ -1,4 +1,4 @@
-//! What changed, and when, in a real API server, a real Vault and Consul, and a NeuVector.
+//! Tests of change tracking for a real Kubernetes API server, Vault and Consul, and for NeuVector.
 
 use counterpart::State;
 use serde_json::{Value, json};
@@ -11,13 +11,14 @@ use crate::changes::{entry, for_people, for_programs, point};
 use crate::neuvector::{change, enrol_with};
 use crate::vault::{enrol, proved, table, text};
 
-/// The states of one item, newest first.
+/// Returns the versions of one item, newest first.
 async fn states(agent: &Agent, name: &str) -> Value {
     let history = ["backup", "history", name, "--cluster", &agent.cluster];
     for_programs(&[agent], &history).await["items"][0]["states"].take()
 }
 
-/// All that the three verbs print of two points, for people and for programs.
+/// Returns the combined text and JSON output of `backup diff`, `backup history` and `changes` for
+/// two backups.
 async fn all_said(agent: &Agent, points: [u64; 2]) -> String {
     let ([old, new], mut said) = (points.map(|number| point(agent, number)), String::new());
     let history = ["backup", "history", "**", "--cluster", &agent.cluster];
@@ -91,7 +92,7 @@ async fn kubernetes_changes_are_fields_by_application_and_no_value_of_a_secret()
     let said = all_said(&agent, [first, second]).await;
     assert!(!said.contains("hunter") && !said.contains("aHVudGVy"));
 
-    // Another cluster with the same objects has other keys, and nothing else.
+    // Another cluster with the same objects differs only in its encryption keys.
     let name = format!("{}-twin", fleet.cluster());
     let twin = Agent::enrol_with(&fleet, &name, &directory, &tables).await;
     let theirs = point(&twin, twin.backup().await);
@@ -196,7 +197,7 @@ async fn neuvector_changes_show_the_values_of_the_policy_alone() {
     assert!(!changes["groups"].to_string().contains("user/admin"), "a login is no change");
     assert!(!all_said(&agent, [first, second]).await.contains("hunter"));
 
-    // A point in which the source has failed is no way back.
+    // A backup in which the source failed is never suggested for a restore.
     let twice = neuvector.controller().await.seal(&neuvector.controller().await.seal("hunter-3"));
     change(&neuvector, "registry/quay-hub", |registry| registry["password"] = twice.into()).await;
     let _ = agent.backup().await;

@@ -1,11 +1,13 @@
-//! What a restore takes of a point, leaves out and skips, and what it says of that.
+//! Tests of restore selection: which items are included, excluded or skipped, and how that is
+//! reported.
 
 use std::path::{Path, PathBuf};
 
 use proto_types::Code;
 use tests::{Agent, Cli, Shared};
 
-/// A point with directories, files and a link to a directory, and a place for what comes back.
+/// Takes a backup with directories, files and a symlink to a directory. Returns the agent and a
+/// restore target.
 async fn point(fleet: &Shared) -> (Agent, PathBuf) {
     let source = fleet.scratch("source");
     for directory in ["d/e", "wide"] {
@@ -20,7 +22,7 @@ async fn point(fleet: &Shared) -> (Agent, PathBuf) {
     (agent, fleet.scratch("out"))
 }
 
-/// What people read of a restore, on both outputs.
+/// Runs a restore and returns its human-readable stdout and stderr.
 async fn told(agent: &Agent, to: &Path, more: &[&str]) -> String {
     let (kek, to) = (agent.kek(), to.to_str().expect("UTF-8"));
     let kek = kek.to_str().expect("UTF-8");
@@ -93,7 +95,7 @@ async fn choosing_to_overwrite_what_never_is_gets_advice_that_helps() {
     let fleet = Shared::fleet().await;
     let (agent, out) = point(&fleet).await;
     let to = out.join("there");
-    // A directory with something in it is never taken away for a file.
+    // A non-empty directory is never replaced by a file.
     std::fs::create_dir_all(to.join("top/mine")).expect("made");
     for policy in ["overwrite", "fail"] {
         let done = agent.restore(&["--on-conflict", policy], &to).await;

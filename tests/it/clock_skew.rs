@@ -9,7 +9,7 @@ use tests::{Cli, Founded};
 
 use crate::enroll::{Enrolled, cluster_token, loopback, text};
 
-/// Whether a message blames the clock, and shows the wrong date that it has.
+/// Returns whether a message names the local clock and shows its wrong date.
 fn names_clock(message: &str, hours: i64) -> bool {
     // The date may have changed since the message was written.
     let dates =

@@ -1,5 +1,6 @@
-//! Programs of two ages in one fleet: released coordinators are upgraded one at a time under writes,
-//! while agents and operators keep the released program, and what that one wrote is opened.
+//! Mixed-version tests. Released coordinators are upgraded one at a time under writes while agents
+//! and users keep the released binary. The new build must also read the data that the release
+//! wrote.
 
 use std::fs::File;
 use std::path::Path;
@@ -21,7 +22,7 @@ fn text(path: &Path) -> &str {
 
 const NEWEST: [&str; 2] = ["--cluster", "harbour"];
 
-/// A restore by this command line: of the newest point, or of the one named.
+/// Restores the backup selected by `which` with `cli`, and returns the restored tree.
 async fn restored(agent: &Agent, cli: &Cli, which: [&str; 2], to: &Path) -> Tree {
     let kek = agent.kek();
     let arguments = ["restore", which[0], which[1], "--to", text(to), "--kek", text(&kek)];
@@ -54,7 +55,7 @@ async fn upgrade_from(old: &Path) {
     assert_eq!(agent.backup().await, 1);
     let first = Tree::read(&source);
 
-    // What the older program writes into files.
+    // Save a snapshot and an export with the old binary.
     let files = fleet.scratch("files");
     let (snapshot, export) = (files.join("old.snapshot"), files.join("old.tar"));
     old_cli.json(&["snapshot", "save", text(&snapshot), "--include-bundles"]).await;
@@ -64,8 +65,8 @@ async fn upgrade_from(old: &Path) {
     let leader = fleet.leader().await;
     let [one, other] = Fleet::others(leader);
     let new = strongroom();
-    // Leadership goes from an old program to a new one and back. The last is not upgraded before one went the way
-    // back, and led: that is open as long as the level has not risen.
+    // Leadership moves from an old binary to a new one and back. One node is downgraded and leads
+    // before the last is upgraded, which is possible until the feature level rises.
     let steps = [(one, &*new), (leader, &*new), (one, old), (one, &*new), (other, &*new)];
     for (number, (node, program)) in (2..).zip(steps) {
         writing.turn_to(Fleet::others(node)[0]).await;
@@ -85,20 +86,20 @@ async fn upgrade_from(old: &Path) {
     }
     assert!(writing.end().await > 10);
 
-    // The older agent and the older command line, with new coordinators only.
+    // The old agent and CLI work with only new coordinators.
     std::fs::write(source.join("app.yaml"), "replicas: 7\n").expect("made");
     assert_eq!(agent.backup().await, 7);
     let now = Tree::read(&source);
     assert_same(&now, &restored(&agent, &old_cli, NEWEST, &fleet.scratch("by-old")).await);
     assert_same(&now, &restored(&agent, &new_cli, NEWEST, &fleet.scratch("by-new")).await);
-    // The new agent goes on in the older one's directory.
+    // The new agent continues in the old agent's directory.
     agent.kill();
     agent.cli = new_cli.clone();
     agent.start().await;
     std::fs::write(source.join("app.yaml"), "replicas: 8\n").expect("made");
     assert_eq!(agent.backup().await, 8);
 
-    // The older program's files, opened by the new one.
+    // The new binary reads the old binary's files.
     let inspected = new_cli.json(&["snapshot", "inspect", text(&snapshot)]).await;
     assert_eq!(inspected["verdict"], "good", "{inspected}");
     let (kek, to) = (agent.kek(), fleet.scratch("from-export"));
@@ -107,7 +108,7 @@ async fn upgrade_from(old: &Path) {
     assert_same(&first, &Tree::read(&to));
     fleet.assert_quiet(&[]);
 
-    // All is lost but that snapshot.
+    // Lose everything except that snapshot.
     fleet.stop_all().await;
     for id in NODES {
         std::fs::remove_dir_all(fleet.node(id).data()).expect("removed");
@@ -117,12 +118,13 @@ async fn upgrade_from(old: &Path) {
     let key = fleet.recovery_files();
     let arguments = ["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)];
     new_cli.json(&arguments).await;
-    // Named, since whoever has seen newer ones is not given this as the newest.
+    // Select the backup by ID, because a client that has seen newer backups rejects it as the
+    // newest.
     let (point, to) = (["--point", "harbour@1"], fleet.scratch("from-snapshot"));
     assert_same(&first, &restored(&agent, &new_cli, point, &to).await);
 }
 
-/// Directories, exports and snapshots that a released fleet left, with its agent and its keys.
+/// Opens the data directories, exports and snapshots of a released fleet, with its agent and keys.
 #[tokio::test(flavor = "multi_thread")]
 async fn compatibility_released_data_opens_whole_and_goes_on() {
     let all = match released::all() {
@@ -130,7 +132,8 @@ async fn compatibility_released_data_opens_whole_and_goes_on() {
         Err(why) => return skip("compatibility_released_data_*", &why),
     };
     let _place = gate::enter().await;
-    // Its configs name a path and ports, and there may be another test on this machine.
+    // The released configs use a fixed path and ports, which another test on this machine may be
+    // using.
     let lock = File::create("/tmp/strongroom-released.lock").expect("a file can be made");
     until("nobody else uses that path", async || lock.try_lock().ok()).await;
     for released in all {

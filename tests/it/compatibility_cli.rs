@@ -227,7 +227,7 @@ async fn compatibility_exit_codes_json_fields_and_metrics_are_preserved() {
     let directory = tempfile::tempdir().expect("a directory");
     let programs: Vec<PathBuf> = releases.iter().map(|r| r.unpack(directory.path())).collect();
     let new = strongroom();
-    // Each release runs by itself, and also as the CLI and agent of upgraded coordinators.
+    // Each release runs alone, and also as the CLI and agent against upgraded coordinators.
     let old_runs = programs.iter().map(|old| join(run_script(old, old), run_script(old, &new)));
     let (upgraded, old_runs) = join(run_script(&new, &new), join_all(old_runs)).await;
 

@@ -1,4 +1,4 @@
-//! Snapshots saved by released CLIs from upgraded coordinators.
+//! Tests that released CLIs can save snapshots from upgraded coordinators.
 
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,7 @@ async fn save_at_level(level: u16, programs: &[PathBuf]) {
         std::fs::write(source.join("app.yaml"), content).expect("written");
         agent.backup().await;
     }
-    // Its cached result is of a kind that 47aa29c does not know.
+    // The cached result of this command has a kind that release 47aa29c does not know.
     cli.json(&["cluster", "label", "harbour", "env=prod"]).await;
     let save = async |program: &Path, name: &str| {
         let file = files.join(name);

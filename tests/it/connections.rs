@@ -1,4 +1,4 @@
-//! A coordinator whose connections are nearly all taken says so while somebody can still ask it.
+//! Tests that a coordinator near its connection limit raises a finding while it is still reachable.
 
 use proto::identity::Role;
 use proto::v1;
@@ -19,7 +19,7 @@ async fn connections_that_are_nearly_all_taken_are_a_finding_until_they_are_give
         let findings = fleet.status(1).await.findings;
         findings.iter().any(|f| f.kind == "connections-scarce" && f.node_id == 3)
     };
-    // The other coordinators have some, too.
+    // Leave room for the connections from the other coordinators.
     let viewer = fleet.operator(Role::Viewer);
     let mut held = Vec::new();
     for _ in 0..MAX - 10 {

@@ -1,4 +1,4 @@
-//! Consul as a source and as a target, with real servers.
+//! Tests of Consul backup and restore against real servers.
 
 use proto_types::Code;
 use serde_json::{Value, json};

@@ -1,5 +1,5 @@
-//! Coordinators as containers run them: everything by environment and files, by one command that is
-//! given at every start.
+//! Tests of coordinators run as in a container: configured by environment variables and files, with
+//! the same command at every start.
 
 use std::path::Path;
 
@@ -36,14 +36,14 @@ async fn container_founds_a_fleet_by_environment_and_runs_it_at_every_start() {
         if again == "false" {
             let key = hex::encode([7; 32]);
             fleet.json(0, &["cluster", "register", "harbour", "--signing-key", &key]).await;
-            // Whoever starts it again need not have the key any more.
+            // Later starts do not need the key.
             std::fs::remove_file(&recovery).expect("removed");
         }
         fleet.hosts[0].kill();
     }
     let other = Cli::finish(founding(&fleet.hosts[0], "other")).await;
     other.assert_refused("another fleet's home", Code::WrongFleet, &["fleet home", "not other"]);
-    // It is the same fleet still.
+    // It is still the same fleet.
     fleet.hosts[0].start();
     fleet.serves().await;
     let clusters = fleet.json(0, &["cluster", "list"]).await.to_string();

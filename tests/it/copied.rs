@@ -1,4 +1,5 @@
-//! A copy of an agent's directory runs beside it: a cloned machine, or a second replica.
+//! Tests an agent that runs alongside a copy of its directory, as on a cloned machine or a second
+//! replica.
 
 use proto_types::Code;
 use tests::wait::until_so;
@@ -21,7 +22,7 @@ async fn copied_agent_is_held_back_while_the_first_is_heard_from() {
     let refused = copy.try_backup().await;
     refused.assert_refused("a copy", Code::Busy, &["copies of the same directory", "127.0.0.1"]);
     until_so("people are told of both", async || is_told(&agent).await).await;
-    // Whoever was killed goes on at once in its place, though the copy waits for it.
+    // A restarted agent resumes immediately, although the copy is waiting to take over.
     agent.kill();
     agent.start().await;
     assert_eq!(agent.backup().await, 2);
@@ -30,7 +31,7 @@ async fn copied_agent_is_held_back_while_the_first_is_heard_from() {
         Code::Busy,
         &["copies of the same directory"],
     );
-    // When it is not heard from any more, the other one is the cluster's agent.
+    // Once the original's heartbeats stop, the copy becomes the cluster's agent.
     agent.kill();
     assert_eq!(copy.backup().await, 3);
     until_so("there is nothing to tell any more", async || !is_told(&copy).await).await;

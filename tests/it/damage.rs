@@ -1,5 +1,5 @@
-//! Durable state damaged or gone while the node was down: it refuses to start, names the file
-//! and what to do, and never starts empty. The others go on without it.
+//! Tests for durable state that is damaged or lost while a node is down. The node refuses to start,
+//! names the file and the remedy, and never starts empty. The other nodes keep running.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use tests::points::copy_tree;
 use tests::sealed::Content;
 use tests::{Cli, Fleet, RawCluster, Settings};
 
-/// Files of a directory with this ending, the oldest first.
+/// Lists the files in a directory that have this suffix, oldest first.
 fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = std::fs::read_dir(directory)
         .unwrap_or_else(|error| panic!("cannot list {}: {error}", directory.display()))
@@ -20,20 +20,20 @@ fn files(directory: &Path, ending: &str) -> Vec<PathBuf> {
     found
 }
 
-/// Flips a bit in the middle of what is used of a file.
+/// Flips a bit in the middle of the used part of a file.
 fn flip(path: &Path) {
     let mut bytes = std::fs::read(path).expect("the file can be read");
     let used = bytes.iter().rposition(|byte| *byte != 0).expect("the file holds something");
     bytes[used / 2] ^= 0x40;
     if bytes[used / 2] == 0x40 {
-        // It was a zero between two records; one of the bytes before it is not.
+        // That byte was zero padding between records, so also flip an earlier nonzero byte.
         let at = bytes[..used / 2].iter().rposition(|byte| *byte != 0).expect("a record");
         bytes[at] ^= 0x40;
     }
     std::fs::write(path, bytes).expect("the file can be written");
 }
 
-/// Keeps a data directory as it is, to be put back after each kind of damage.
+/// A copy of a data directory, restored after each kind of damage.
 struct Kept {
     data: PathBuf,
     copy: PathBuf,
@@ -51,7 +51,7 @@ impl Kept {
     }
 }
 
-/// What a start of node 3 says that must fail.
+/// Starts node 3 and checks that it fails with `code` and a message containing `parts`.
 async fn refused(fleet: &Fleet, problems: &mut Problems, what: &str, code: Code, parts: &[&str]) {
     let mut command = fleet.node(3).command();
     command.args(["--output", "json"]);
@@ -79,7 +79,7 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
     let rejoin = "rejoin as a new node";
     let mut problems = Problems::default();
 
-    // A byte of the log that was acknowledged.
+    // Corrupt an acknowledged byte of the log.
     let segment = files(&log, ".wal").into_iter().chain(files(&log, ".log")).next_back();
     let segment = segment.unwrap_or_else(|| {
         files(&log, "").into_iter().find(|path| !path.ends_with("MARKER")).expect("a segment")
@@ -96,14 +96,14 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
     .await;
     kept.put_back();
 
-    // Cut short: what was acknowledged is gone.
+    // Truncate the log, losing acknowledged entries.
     let used = std::fs::read(&segment).expect("read");
     let end = used.iter().rposition(|byte| *byte != 0).expect("used");
     std::fs::write(&segment, &used[..end / 2]).expect("written");
     refused(&fleet, &mut problems, "a log cut short", Code::Damaged, &[&shown, rejoin]).await;
     kept.put_back();
 
-    // Gone: the segment, the marker, the whole log.
+    // Delete the segment, then the marker, then the entire log.
     std::fs::remove_file(&segment).expect("removed");
     refused(&fleet, &mut problems, "a segment gone", Code::Damaged, &[&shown, "missing", rejoin])
         .await;
@@ -120,7 +120,8 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
     assert!(!log.exists(), "nothing was begun anew");
     kept.put_back();
 
-    // Every snapshot damaged, then gone: the log does not reach back to before them.
+    // Corrupt and then delete every snapshot. The log does not reach back far enough to replace
+    // them.
     for snapshot in files(&snapshots, "") {
         flip(&snapshot);
     }
@@ -132,7 +133,7 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
     refused(&fleet, &mut problems, "state gone", Code::Damaged, &[&shown, rejoin]).await;
     kept.put_back();
 
-    // Whose directory it is: unreadable, gone, somebody else's.
+    // The identity file is unreadable, missing, or belongs to another node.
     let home = data.join("HOME");
     std::fs::write(&home, b"strongroom coordinator data directory\nversion 1\nnode").expect("");
     let shown = home.display().to_string();
@@ -148,7 +149,8 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
     refused(&fleet, &mut problems, "another node's data", Code::InvalidConfig, &parts).await;
     kept.put_back();
 
-    // All of it gone, as after a lost disk: the others know this node, so it is not taken for new.
+    // Delete everything, as after a disk loss. Its peers know this node, so it is not treated as
+    // new.
     std::fs::remove_dir_all(&data).expect("removed");
     for start in ["the first start of a wiped node", "the second start of a wiped node"] {
         let parts = ["node 3 is empty", "Correct data_dir", rejoin];
@@ -156,7 +158,7 @@ async fn bad_input_damaged_log_state_or_identity_refuses_to_start_and_names_the_
     }
     kept.put_back();
 
-    // The ledger is only a ledger: gone or garbage, it is made anew from the bundles.
+    // A missing or corrupt ledger is rebuilt from the bundles.
     std::fs::remove_dir_all(data.join("ledger")).expect("removed");
     fleet.start_node(3).await;
     fleet.caught_up(3).await;
@@ -180,7 +182,7 @@ async fn bad_input_a_directory_or_port_in_use_is_named() {
     let mut command = fleet.node(1).command();
     command.args(["--output", "json"]);
     let done = Cli::finish(command).await;
-    // Its metrics address is taken first; with one of its own, the gRPC address.
+    // The metrics address conflicts first. Without it, the gRPC address conflicts.
     done.assert_refused("the same node twice", Code::AddressInUse, &["in use"]);
     let metrics = fleet.node(1).metrics_address();
     fleet.node(1).edit_config(&format!("metrics_listen = \"{metrics}\""), "");
@@ -189,7 +191,7 @@ async fn bad_input_a_directory_or_port_in_use_is_named() {
     let done = Cli::finish(command).await;
     let parts = [&address[..], "in use by another program", "change the address"];
     done.assert_refused("the same address twice", Code::AddressInUse, &parts);
-    // With an address of its own, it finds the directory taken.
+    // With a free address, the directory lock conflicts.
     let port = tests::ports::Port::reserve();
     fleet.node(1).edit_config(
         &format!("listen = \"{address}\""),
@@ -201,13 +203,13 @@ async fn bad_input_a_directory_or_port_in_use_is_named() {
     let data = fleet.node(1).data().display().to_string();
     let parts = [&data[..], "in use by another process", "stop that coordinator"];
     done.assert_refused("the same directory twice", Code::Busy, &parts);
-    // The running one noticed nothing.
+    // The running node is unaffected.
     fleet.node_mut(1).require_running();
     fleet.status(1).await;
     fleet.assert_quiet(&[]);
 }
 
-/// A snapshot of a machine's disk, put back: nothing inside it tells that it is old.
+/// Simulates restoring a disk snapshot. Nothing in the directory shows that it is old.
 #[tokio::test]
 async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_overrules_nobody() {
     let mut fleet = Fleet::start().await;
@@ -255,7 +257,7 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     assert!(told.contains("rolled back") && told.contains("rejoin"), "{told}");
     assert!(!told.contains("node scrub"), "{told}");
 
-    // Whoever leads knows it, also after all were stopped.
+    // Any leader detects the rollback, even after all nodes restart.
     fleet.stop_all().await;
     others.into_iter().for_each(|id| fleet.node_mut(id).start());
     let admin = fleet.operator(proto::identity::Role::Admin);
@@ -267,7 +269,8 @@ async fn damage_a_directory_set_back_as_a_whole_is_noticed_by_the_others_and_ove
     let told = fleet.node(old).log().tail();
     assert!(told.contains("rolled back"), "{told}");
 
-    // It starts before all who know: a majority's log decides, it gets all that it lacks, and people are told.
+    // If the node starts before the peers that know, the quorum's log wins. The node catches up,
+    // and a finding is raised.
     fleet.stop_all().await;
     let starts =
         |fleet: &Fleet| fleet.node(old).log().events().iter().filter(|e| e.is("serving")).count();

@@ -1,4 +1,5 @@
-//! What can be said of `deploy/grafana` and `deploy/prometheus` without a fleet. `alerts.rs` runs them against one.
+//! Static checks of `deploy/grafana` and `deploy/prometheus`. `alerts.rs` tests them against a live
+//! fleet.
 
 use std::collections::BTreeSet;
 use std::process::Command;
@@ -9,7 +10,7 @@ use tests::grafana::{dashboards, panels, queries};
 use tests::prometheus::{self, list, rules};
 use tests::skip::skip;
 
-/// Metrics that no panel and no rule shows: others say the same, or they are for whoever looks for a bug.
+/// Metrics that no panel or rule uses, because they are redundant or only for debugging.
 const NOT_SHOWN: [&str; 16] = [
     "process_threads",
     "process_virtual_memory_bytes",
@@ -41,7 +42,7 @@ fn metrics() -> impl Iterator<Item = &'static Metric> {
     coordinator::telemetry::METRICS.iter().chain(agent::METRICS).chain(COMMON)
 }
 
-/// The metrics that an expression names; the error is a name that none has.
+/// Returns the metrics that an expression uses, or the first unknown name as an error.
 fn named(expression: &str) -> Result<BTreeSet<&'static str>, &str> {
     let words = expression.split(|c: char| !c.is_ascii_alphanumeric() && c != '_');
     let ours = words.filter(|word| word.starts_with("strongroom_") || word.starts_with("process_"));
@@ -75,7 +76,7 @@ fn dashboards_have_units_words_variables_and_a_place_for_each_panel() {
     for (name, dashboard) in dashboards() {
         let variables = list(&dashboard["templating"]["list"]).iter().map(|v| text(&v["name"]));
         let variables: Vec<_> = variables.collect();
-        // Grafana's own begin with two underscores.
+        // Grafana's built-in variables start with two underscores.
         for behind in dashboard.to_string().split('$').skip(1) {
             let behind = behind.trim_start_matches('{');
             let word = behind.split(|c: char| !c.is_ascii_lowercase() && c != '_').next();
@@ -105,7 +106,7 @@ fn dashboards_have_units_words_variables_and_a_place_for_each_panel() {
             let targets = list(&panel["targets"]);
             let letters: BTreeSet<_> = targets.iter().map(|t| text(&t["refId"])).collect();
             assert!(!targets.is_empty() && letters.len() == targets.len(), "{place}");
-            // Two fleets in one Prometheus are never added up.
+            // Every selector filters by job, so that two fleets in one Prometheus are never summed.
             for expression in targets.iter().map(|target| text(&target["expr"])) {
                 let chosen = expression.matches("{job=").count();
                 assert!(chosen > 0 && chosen == expression.matches('{').count(), "{place}");
@@ -137,7 +138,7 @@ fn dashboards_every_rule_has_a_runbook_a_test_and_a_word_when_its_metric_is_abse
             "{name}: {fires:?}"
         );
         for metric in named(text(&rule["expr"])).expect("metrics") {
-            // Agents need not be scraped.
+            // Scraping agents is optional.
             assert!(
                 looked_for.contains(metric) || metric.starts_with("strongroom_agent_"),
                 "{metric}"

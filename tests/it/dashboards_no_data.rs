@@ -1,5 +1,5 @@
-//! A Grafana tile without data is never green and never blank. Grafana gives such a tile the color of its lowest
-//! threshold, unless a value mapping matches `null`.
+//! Checks that a Grafana tile without data is never green or blank. Grafana gives such a tile the
+//! color of its lowest threshold unless a value mapping matches `null`.
 
 use serde_json::Value;
 use tests::cli::Problems;

@@ -1,4 +1,4 @@
-//! `strongroom dev` for people: what it prints at its end works as it is typed.
+//! Tests that the commands printed by `strongroom dev` work as shown.
 
 use std::process::Stdio;
 use std::time::Duration;
@@ -9,10 +9,10 @@ use tests::{binary, gate};
 use tokio::io::{AsyncBufReadExt, BufReader, Lines};
 use tokio::process::{ChildStdout, Command};
 
-/// Longer than a story takes on a machine with much else to do.
+/// Long enough for the demo to finish on a heavily loaded machine.
 const PATIENCE: Duration = Duration::from_secs(300);
 
-/// What is printed up to the line that ends it.
+/// Reads lines up to and including the first that starts with `end`.
 async fn read_until(lines: &mut Lines<BufReader<ChildStdout>>, end: &str) -> Vec<String> {
     let mut printed = Vec::new();
     let all = async {
@@ -48,7 +48,7 @@ async fn dev_prints_commands_that_work_as_they_are_typed() {
     let begin = printed.iter().position(|line| line.starts_with("Try it")).expect("things to try");
     let typed: Vec<&str> =
         printed[begin + 1..].iter().filter_map(|line| line.strip_prefix("  ")).collect();
-    // A directory of tests may have any length.
+    // Skip the first two lines, whose length depends on the test directory's path.
     let long: Vec<_> = typed.iter().skip(2).filter(|line| line.len() > 100).collect();
     assert!(typed.len() >= 8 && long.is_empty(), "{long:?} of {typed:#?}");
     let mut shell = std::process::Command::new("bash");

@@ -1,5 +1,5 @@
-//! Agents and operators come in by tokens, their certificates renew themselves while they run, and
-//! what is revoked ends at once, on open connections too.
+//! Tests of token enrollment for agents and users, automatic certificate renewal, and revocation,
+//! which takes effect immediately, including on open connections.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -38,7 +38,7 @@ pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// A cluster's agent as `agent enroll` makes it.
+/// An agent set up by `agent enroll`.
 pub(crate) struct Enrolled {
     pub(crate) directory: PathBuf,
     pub(crate) process: Option<Process>,
@@ -63,7 +63,7 @@ impl Enrolled {
         Log::at(&self.directory.join("log.json"))
     }
 
-    /// Says what is backed up, and that this test says when; then starts it.
+    /// Disables the backup schedule, adds a source and starts the agent.
     pub(crate) async fn start(&mut self) {
         let config = self.directory.join("agent.toml");
         let said = std::fs::read_to_string(&config).expect("agent.toml");
@@ -72,7 +72,7 @@ impl Enrolled {
         self.start_as_made().await;
     }
 
-    /// Says what is backed up, as the config asks for, and starts it.
+    /// Adds a source if the generated config has none, and starts the agent.
     async fn start_as_made(&mut self) {
         let config = self.directory.join("agent.toml");
         let mut said = std::fs::read_to_string(&config).expect("agent.toml");
@@ -107,13 +107,13 @@ impl Enrolled {
     }
 }
 
-/// The text of a new token.
+/// Creates a cluster enrollment token and returns it.
 pub(crate) async fn cluster_token(fleet: &Founded, more: &[&str]) -> String {
     let made = fleet.json(0, &[&["cluster", "enroll"][..], more].concat()).await;
     made["token"].as_str().expect("a token").to_owned()
 }
 
-/// Somebody who has only what a token pins, and asks by hand.
+/// A client that has only the CA pin from a token and calls the enrollment API directly.
 struct Stranger {
     id: FleetId,
     party: Party,
@@ -175,7 +175,7 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
     assert_eq!(listed[0]["labels"]["env"], "prod");
     assert_eq!(listed[0]["signing_key_fingerprint"], enrolled["signing_key_fingerprint"]);
     agent.start_as_made().await;
-    // Its config has a schedule, by which the first one is made at once.
+    // The generated config has a schedule, so the first backup runs immediately.
     until("a point that nobody asked for", async || {
         let listed = fleet.json(0, &["backup", "list", "--cluster", "harbour"]).await;
         (listed.as_array()?.len() == 1).then_some(())
@@ -184,7 +184,7 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
     let point = agent.backup().await.success().json();
     assert_eq!((&point["cluster"], &point["sequence"]), (&"harbour".into(), &2.into()));
 
-    // Used, guessed, replayed and late: one and the same word.
+    // Used, guessed, replayed and expired tokens all get the same error.
     let other = Enrolled::in_directory(&fleet, "other");
     let used = other.enroll(&token, &[]).await;
     used.assert_refused("a used token", Code::PermissionDenied, &[REFUSED]);
@@ -218,7 +218,7 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
     until_so("the token is over", async || tokens(&fleet).await == 0).await;
     let refused = stranger.ask(late, &key).await;
     assert_refused("a late token", refused, Code::PermissionDenied, &[REFUSED]);
-    // All of it is in the log: who used which token, and what was refused.
+    // The audit log records who used which token, and every refusal.
     until_so("refusals are recorded", async || {
         let entries = fleet.json(0, &["audit", "list"]).await;
         let done = entries.as_array().expect("a list");
@@ -226,7 +226,7 @@ async fn enroll_makes_an_agent_that_backs_up_and_each_token_is_good_once() {
             |act: &str| done.iter().any(|e| e["act"] == act && e["outcome"] == "accepted");
         let kinds: std::collections::BTreeSet<String> =
             refusals(&entries, "enrol").iter().map(|entry| entry["actor"].to_string()).collect();
-        // The used, the replayed, the late one, and all guesses as one.
+        // One actor each for the used, replayed and expired tokens, and one for all guesses.
         accepted("create-enrol-token") && accepted("enrol") && kinds.len() == 4
     })
     .await;
@@ -249,7 +249,7 @@ async fn enroll_notices_a_coordinator_with_a_recovery_key_of_its_own() {
     let arguments = ["cluster", "enroll", "quay", "--recovery-key", text(&strange)];
     let refused = fleet.operate(0, &arguments).await;
     refused.assert_refused("another recovery key", Code::WrongKey, &["do not trust"]);
-    // The same the other way round: a coordinator offers one of its own.
+    // The reverse case: a coordinator offers a different recovery key.
     let certificate = fleet.certify("liar", Who::Coordinator(NodeId::new(1)));
     let honest = fleet.hosts[0].address().to_owned();
     let liar = Liar::start(&certificate, &honest, &Party::with(&fleet.admin())).await;
@@ -273,7 +273,8 @@ async fn enroll_notices_a_coordinator_with_a_recovery_key_of_its_own() {
     let parts = ["a recovery key that does not match the token", "do not trust"];
     refused.assert_refused("a recovery key of its own", Code::Unauthenticated, &parts);
     assert!(!agent.directory.join("agent.toml").exists());
-    // The token is used up by this key, and good for it once the coordinator says what is true.
+    // The token is now bound to this agent's key, and works for it once the coordinator responds
+    // honestly.
     liar.tell(|_, _| None);
     let _ = agent.enroll(token, &[]).await.success();
 }
@@ -304,7 +305,7 @@ pub(crate) async fn operate(directory: &Path, arguments: &[&str]) -> Done {
     Cli::alone().run(&all).await
 }
 
-/// A stream that never ends by itself: who watches is told of every change.
+/// Opens a health watch stream, which never ends on its own.
 async fn watch(party: &Party, address: &str) -> tonic::Streaming<()> {
     let mut client = tonic::client::Grpc::new(party.channel(address));
     client.ready().await.expect("it connects");
@@ -321,7 +322,8 @@ async fn ended(mut stream: tonic::Streaming<()>) -> Status {
     waiting.expect("it ends within seconds").expect_err("it is cut off")
 }
 
-/// As after a restore from a snapshot that is older than the cluster.
+/// Checks an agent whose cluster is unknown, as after restoring a snapshot that predates the
+/// cluster.
 async fn agent_of_an_unknown_cluster(fleet: &Founded, address: &str) {
     let late = Who::Agent(ClusterId::random(&SystemRandom));
     let process = v1::AgentProcess {
@@ -361,14 +363,14 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     assert_eq!(ApiError::from(status).code(), Code::Unauthenticated);
     let refused = operate(&bob, &["status"]).await;
     refused.assert_refused("after it", Code::Unauthenticated, &["revoked or replaced"]);
-    // The connection that was open is let nowhere either.
+    // Requests on the existing connection are also rejected.
     let refused =
         of_bob.fleet(&address).get_status(v1::GetStatusRequest { stale: true, brief: false }).await;
     assert_refused("stale too", refused.answer(), Code::Unauthenticated, &["revoked"]);
     let _ = operate(&ann, &["status"]).await.success();
     drop(stays);
 
-    // An agent in the middle of an upload.
+    // Revoke an agent in the middle of an upload.
     let token = cluster_token(&fleet, &["harbour"]).await;
     let mut agent = Enrolled::in_directory(&fleet, "harbour");
     let _ = agent.enroll(&token, &[]).await.success();
@@ -399,7 +401,7 @@ async fn revoke_ends_open_streams_and_every_new_request() {
         acts.iter().filter(|e| e["act"] == "revoke" && e["outcome"] == "accepted").count(),
         2
     );
-    // A new token brings it back, with its id and its points, while it runs.
+    // A new token re-enrolls the running agent with its existing ID and backups.
     let token = cluster_token(&fleet, &["harbour", "--again"]).await;
     let again = agent.enroll(&token, &[]).await.success().json();
     assert_eq!(again["again"], true);
@@ -407,7 +409,7 @@ async fn revoke_ends_open_streams_and_every_new_request() {
     let point = agent.backup().await.success().json();
     assert_eq!(point["sequence"], 2, "{point}");
     assert_eq!(is_revoked().await, false);
-    // It survives the coordinator: a revocation is state.
+    // A revocation is part of the replicated state, so it survives a coordinator restart.
     assert!(fleet.hosts[0].stop().await.success());
     fleet.hosts[0].start();
     fleet.serves().await;
@@ -440,7 +442,7 @@ async fn revoke_through_one_coordinator_ends_streams_on_all_others() {
     }
 }
 
-/// An upload whose first word never comes.
+/// Opens an upload and never sends its first message.
 async fn upload_and_hold(agent: &Party, address: &str) -> Result<(), ApiError> {
     let (sender, receiver) = tokio::sync::mpsc::channel::<v1::UploadBundleRequest>(1);
     let stream = tokio_stream::wrappers::ReceiverStream::new(receiver);
@@ -503,7 +505,7 @@ async fn enroll_for_many_waits_for_approval_and_is_counted() {
     assert_eq!(listed[0]["labels"]["env"], "edge");
 }
 
-/// Lives of some seconds: whoever runs must have renewed, or would be let in nowhere.
+/// Certificates last only seconds here, so any client that still works must have renewed.
 #[tokio::test]
 async fn renewal_keeps_agent_coordinator_and_operator_in_without_a_restart() {
     let mut fleet = Founded::found(loopback(2)).await;
@@ -532,7 +534,7 @@ async fn renewal_keeps_agent_coordinator_and_operator_in_without_a_restart() {
     });
     let last = *ends.iter().max().expect("three");
     until_so("all first certificates have ended", async || {
-        // Using it is what renews an operator's.
+        // A user's certificate is renewed when it is used.
         let _ = operate(&ann, &["status"]).await.success();
         SystemClock.now() > last
     })
@@ -559,7 +561,7 @@ async fn renewal_keeps_agent_coordinator_and_operator_in_without_a_restart() {
     assert_eq!(actors.len(), 3, "{actors:?}");
 }
 
-/// A host's certificates, made anew so that they end in a moment.
+/// Reissues a certificate with a lifetime of one second.
 fn nearly_ended(fleet: &Founded, files: &TlsFiles) {
     use proto::authority::{Intermediate, Term};
     let host = &fleet.hosts[0];
@@ -625,7 +627,8 @@ async fn certificates_that_ended_come_back_by_the_page() {
     agent.start().await;
     assert_eq!(agent.backup().await.success().json()["sequence"], 2);
 
-    // The authority too: by the recovery key, from the state when the founder's file is gone.
+    // The recovery key also renews the CA, using the replicated state if the first coordinator's
+    // key file is missing.
     let stopped = Cli::alone();
     let seed = fleet.directory().join("keys/recovery.key");
     let config = directory.join("coordinator.toml");
@@ -677,7 +680,7 @@ async fn sabotage_of_one_admin_waits_for_another_and_is_cancelled() {
     let listed = fleet.json(0, &["pending", "list"]).await;
     assert_eq!(listed["acts"].as_array().map(Vec::len), Some(0));
     assert_eq!(fleet.json(0, &["cluster", "list"]).await[0]["name"], "harbour");
-    // A shorter wait is such an act itself; a longer one is there at once.
+    // Shortening the delay is itself a pending change. Lengthening it takes effect immediately.
     let shorter = fleet.json(0, &["pending", "delay", "1h"]).await;
     assert!(shorter["act"].is_u64(), "{shorter}");
     let _ = fleet.json(0, &["pending", "delay", "4d", "--floor"]).await;

@@ -1,5 +1,5 @@
-//! A deleted cluster's keys leave every coordinator's disk, files and log, and each says so; what is held
-//! is not deleted.
+//! Tests of cluster erasure. A deleted cluster's keys are removed from every coordinator's files
+//! and Raft log, and each coordinator confirms it. A hold blocks the deletion.
 
 use std::path::Path;
 
@@ -19,7 +19,7 @@ use crate::keys::{contains, files_below};
 
 const HOUR: i64 = 3600 * 1000;
 
-/// Where a run of bytes stands below a directory, as the names of the files.
+/// Returns the paths of the files under `directory` that contain `needle`.
 fn found(directory: &Path, needle: &[u8]) -> Vec<String> {
     let files = files_below(directory).into_iter();
     files
@@ -28,7 +28,7 @@ fn found(directory: &Path, needle: &[u8]) -> Vec<String> {
         .collect()
 }
 
-/// Some bytes out of the middle of a file: sealed, so that they stand nowhere else.
+/// Returns 32 bytes from the middle of a file. The file is encrypted, so they are unique.
 fn middle(bytes: &[u8]) -> Vec<u8> {
     let at = bytes.len() / 2;
     bytes[at..at + 32].to_vec()
@@ -42,7 +42,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     let mut gone = Agent::enrol(&inside.fleet, "harbour", &source, &[]).await;
     let mut stays = Agent::enrol(&inside.fleet, "quay", &source, &[]).await;
     assert_eq!((gone.backup().await, stays.backup().await), (1, 1));
-    // Copies that no deletion reaches: one export, and one snapshot with bundles.
+    // Create copies that erasure cannot reach: an export, and a snapshot with bundles.
     let out = inside.fleet.scratch("out");
     let text = |name: &str| out.join(name).to_str().expect("UTF-8").to_owned();
     gone.cli.json(&["backup", "export", "--point", "harbour@1", "--out", &text("1.srx")]).await;
@@ -75,8 +75,8 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     gone.kill();
     stays.kill();
 
-    // Held, nobody can ask for it; the hold is over long before the deletion is due.
-    // The fleet's clocks run ahead of the one of the command line.
+    // A hold blocks the deletion request. It expires long before the deletion is due. The fleet's
+    // clocks run ahead of the CLI's.
     let ends = inside.clock(1).right() + 15_000 * SPEED;
     let length = (ends - SystemClock.now().as_millis()).div_ceil(1000);
     let until = format!("{length}s");
@@ -104,7 +104,8 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     let act = asked["act"].as_u64().expect("a number").to_string();
     second.json(&["pending", "approve", &act]).await;
 
-    // Three days and more, of which a fleet that was off believes one at a time.
+    // Advance past the three-day delay in steps, because a stopped fleet accepts a jump of at most
+    // one day.
     for days in 1..=3 {
         inside.stop_all().await;
         for node in NODES {
@@ -113,7 +114,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
         inside.start_all().await;
         inside.log_time(1).await;
     }
-    // One of them is off when it is done, and people are told after an hour.
+    // One node is down when the deletion runs. A finding is raised after an hour.
     for hours in [4 * 23, 4 * 23 + 2] {
         inside.stop_all().await;
         for node in NODES {
@@ -151,7 +152,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     assert_eq!(copies.len(), 2, "{shown}");
     let table = async |width| tests::terminal::output(&second, &["cluster", "erased"], width).await;
     tests::terminal::same_rows(table).await.unwrap_or_else(|why| panic!("{why}"));
-    // The other cluster lost nothing, also after a start from what is left of the log.
+    // The other cluster is unaffected, even after a restart from the purged log.
     inside.stop_all().await;
     inside.start_all().await;
     stays.start().await;
@@ -160,7 +161,7 @@ async fn erasure_takes_a_clusters_keys_from_every_disk_and_each_node_says_so() {
     inside.stop_all().await;
 }
 
-/// The wait before a deletion, by the clocks of real processes: 72 hours, and not one of them less.
+/// Checks with real process clocks that a deletion waits the full 72 hours.
 #[tokio::test]
 async fn erasure_waits_three_days_of_the_clocks_of_real_coordinators() {
     if let Err(why) = tests::skip::faketime() {
@@ -181,7 +182,7 @@ async fn erasure_waits_three_days_of_the_clocks_of_real_coordinators() {
         let status = second.json(&["status"]).await;
         status["clusters"].as_array().map(Vec::len)
     };
-    // A fleet that was off believes a day at a time.
+    // A stopped fleet accepts a clock jump of at most one day.
     for (hours, left) in [(23, 1), (46, 1), (69, 1), (71, 1), (73, 0)] {
         fleet.stop_all().await;
         for node in NODES {
@@ -189,7 +190,7 @@ async fn erasure_waits_three_days_of_the_clocks_of_real_coordinators() {
         }
         fleet.start_all();
         fleet.ready().await;
-        // It moves with entries, also with those that do nothing.
+        // Log time advances with each entry, including no-op entries.
         until("log time follows the clocks", async || {
             let request = v1::ClearFindingRequest {
                 write_id: Some(admin.write_id()),

@@ -1,5 +1,5 @@
-//! A part of the crash points and of the corruption sweep that is small enough for every day; the whole
-//! is `cargo run --release -p tests --bin faults` (`docs/proof.md`).
+//! A quick subset of the crash point tests and the corruption sweep. For the full set, run
+//! `cargo run --release -p tests --bin faults` (see `docs/proof.md`).
 
 use tests::{Agent, Fleet, points, sweep};
 

@@ -1,4 +1,5 @@
-//! Filters on files: unmatched patterns are reported, and printed restore commands work in every shell.
+//! Tests of file filters: unmatched patterns are reported, and printed restore commands work in
+//! every shell.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;

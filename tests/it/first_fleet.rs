@@ -1,4 +1,4 @@
-//! The page for a first fleet, followed word by word: from empty machines to a Secret that is back.
+//! Runs the getting started guide verbatim, from empty machines to a restored Secret.
 
 use std::path::Path;
 
@@ -10,7 +10,7 @@ use tests::{Cli, KubeServer, gate};
 
 const SECRET: &str = "/api/v1/namespaces/shop/secrets/db";
 
-/// The token in what a command printed.
+/// Extracts the token from a command's output.
 fn token(printed: &str) -> String {
     let word =
         printed.split_whitespace().find(|word| word.starts_with("strongroom-") && word.len() > 60);
@@ -58,7 +58,7 @@ async fn operations_the_start_page_is_followed_word_by_word() {
     let join = page.take();
     page.place("TOKEN", &token(two));
     page.again_on(&join, "10.0.0.2").await;
-    // "The same on the third, with its own token and address."
+    // The guide says to repeat this step on the third host, with its own token and address.
     page.place("TOKEN", &token(three));
     let mut same = join.clone();
     same.text = same.text.replace("10.0.0.2", "10.0.0.3");
@@ -78,7 +78,7 @@ async fn operations_the_start_page_is_followed_word_by_word() {
     let at = first["committed"].as_str().expect("a time").to_owned();
     server.delete(SECRET).await;
     until_so("a backup without the Secret", async || {
-        // One that changes nothing may have followed it.
+        // An unchanged backup may have followed it.
         let points = points().await;
         let mut points = points.as_array().expect("a list").iter();
         let is_later = |point: &Value| point["sequence"].as_u64() > first["sequence"].as_u64();

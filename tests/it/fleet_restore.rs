@@ -1,5 +1,5 @@
-//! A snapshot of the coordinators brought into an empty fleet: everything is there again, nothing is
-//! given out twice, and agents go on by themselves.
+//! Tests of restoring a coordinator snapshot into an empty fleet. All state returns, no sequence
+//! number is reused, and agents resume automatically.
 
 use std::path::{Path, PathBuf};
 
@@ -24,7 +24,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// A fleet with a cluster of one point, in a snapshot, and one after it.
+/// A fleet with one cluster, one backup that is in a snapshot, and one backup made after it.
 struct Before {
     fleet: Fleet,
     agent: Agent,
@@ -53,7 +53,8 @@ impl Before {
         Self { fleet, agent, source, snapshot, first }
     }
 
-    /// All coordinators lose their disks, and are set up anew; the old ones are given.
+    /// Replaces every coordinator's data directory with an empty one. Returns the directory that
+    /// holds the old ones.
     async fn lose_everything(&mut self) -> PathBuf {
         self.fleet.stop_all().await;
         let kept = self.fleet.scratch("lost");
@@ -92,7 +93,8 @@ fn rows(list: &Value) -> Vec<(u64, String)> {
         .collect()
 }
 
-/// What a restore leaves whose client was killed when every bundle had arrived, and a little of the state.
+/// Simulates a restore whose client is killed after sending all bundles and a small part of the
+/// state.
 async fn restore_and_break_off(fleet: &Fleet, snapshot: &Path) {
     let open = || std::fs::File::open(snapshot).expect("the file");
     let found = snapshot_file::inspect(open()).expect("it is good").summary;
@@ -150,7 +152,7 @@ async fn restore_and_break_off(fleet: &Fleet, snapshot: &Path) {
 async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
     let mut before = Before::make(true).await;
     let key = before.fleet.recovery_files();
-    // Nothing is ever overwritten.
+    // A restore never overwrites existing data.
     let refused = before.agent.cli.run(&before.restore(&key)).await;
     refused.assert_refused("a fleet that has clusters", Code::Conflict, &["already has clusters"]);
     before.lose_everything().await;
@@ -165,7 +167,7 @@ async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
         Code::WrongKey,
         &["recovery key of the snapshot's fleet"],
     );
-    // A damaged file is noticed before the fleet hears of it.
+    // A damaged file is detected before anything is sent to the fleet.
     let mut bytes = std::fs::read(&before.snapshot).expect("the file");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -175,7 +177,7 @@ async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
     let refused = before.agent.cli.run(&arguments).await;
     refused.assert_refused("a flipped bit", Code::Damaged, &["bad.snapshot"]);
 
-    // The same command goes on, wherever the one before it ended: here, and behind the end.
+    // Rerunning the command resumes an interrupted restore, and is harmless after a complete one.
     restore_and_break_off(&before.fleet, &before.snapshot).await;
     let restored = before.agent.cli.json(&before.restore(&key)).await;
     assert_eq!((&restored["generation"], &restored["restored_before"]), (&1.into(), &false.into()));
@@ -186,7 +188,7 @@ async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
     let listed = before.agent.cli.json(&["backup", "list"]).await;
     assert_eq!(rows(&listed), [(1, "there".to_owned())]);
 
-    // The agent ran all the time; its session ended with the old fleet.
+    // The agent kept running, but its session ended with the old fleet.
     assert_eq!(before.agent.backup().await, 1_000_001, "numbers move past any given out");
     let findings = before.findings().await;
     for kind in ["restored", "head-rolled-back"] {
@@ -203,7 +205,7 @@ async fn snapshot_restore_brings_a_lost_fleet_back_and_agents_go_on() {
         before.agent.cli.run(&arguments).await.success().json();
         assert_same(tree, &Tree::read(&out));
     }
-    // And it outlives the next restart of everybody.
+    // The restored state survives a restart of all coordinators.
     before.fleet.stop_all().await;
     before.fleet.start_all();
     before.fleet.ready().await;
@@ -252,8 +254,8 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
         before.findings().await.iter().any(|kind| kind == "bundles-absent").then_some(())
     })
     .await;
-    // The agent builds on nothing that is nowhere: everything is sealed and sent anew, also where it does not
-    // have what opens the point that the fleet went back to.
+    // The agent never builds on missing bundles. It encrypts and uploads everything again, even
+    // without the cached bundles needed to read the backup that the fleet was restored to.
     for kept in
         std::fs::read_dir(before.agent.directory().join("cache/bundles")).expect("it is there")
     {
@@ -269,7 +271,8 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
     before.agent.cli.run(&arguments).await.success().json();
     assert_same(&Tree::read(&before.source), &Tree::read(&out));
 
-    // What is nowhere keeps no snapshot from being saved with all the rest; it says what it lacks.
+    // Missing bundles do not prevent saving a snapshot with the rest, and the snapshot reports
+    // them.
     let gone = restored["bundles_absent"].clone();
     before.snapshot.set_file_name("lacking.snapshot");
     let file = text(&before.snapshot);
@@ -281,7 +284,7 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
     let words = format!("intact, but missing {gone} bundle");
     assert!(shown.contains(&words), "{words} in {shown}");
 
-    // Restored with a directory of bundles that survived: nothing is missing.
+    // Restoring with a surviving bundle directory leaves nothing missing.
     before.lose_everything_again().await;
     let bundles = kept.join("2/bundles");
     let mut arguments = before.restore(&key).to_vec();
@@ -303,8 +306,8 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
     let listed = before.agent.cli.json(&["backup", "list"]).await;
     assert_eq!(rows(&listed), [(1_000_001, "there".to_owned()), (1, "there".to_owned())]);
 
-    // The last copy is damaged, first by one byte, then in the whole middle of the big file: all else comes
-    // back, and the point is named.
+    // Damage the last copy, first in one byte and then across the middle of the large file.
+    // Everything else is restored, and the lost backup is named.
     before.lose_everything_again().await;
     let mut bytes = std::fs::read(&before.snapshot).expect("the file");
     let whole = bytes.clone();
@@ -326,7 +329,8 @@ async fn snapshot_restore_marks_what_is_nowhere_and_takes_it_from_old_disks() {
     assert_eq!(restored["damage"]["lost_points"], serde_json::json!(["harbour@1000001"]));
     let listed = before.agent.cli.json(&["backup", "list"]).await;
     assert_eq!(rows(&listed), [(1_000_001, "absent".to_owned()), (1, "absent".to_owned())]);
-    // A whole copy is found, then an old disk: each brings what the fleet lacks, and leaves all else.
+    // An intact copy turns up, and then an old disk. Each adds the missing bundles and changes
+    // nothing else.
     std::fs::write(&before.snapshot, &whole).expect("written");
     let brought = before.agent.cli.json(&before.restore(&key)).await;
     assert_eq!(brought["restored_before"], true, "{brought}");
@@ -350,7 +354,7 @@ impl Before {
     }
 }
 
-/// A snapshot that is good, of a fleet whose root's sealed key is none.
+/// Builds a well-formed snapshot whose encrypted root CA key is invalid.
 fn with_a_damaged_authority(fleet: &Fleet) -> Vec<u8> {
     let public = fleet.recovery.public();
     let recovery = RecoveryPublicKey { hpke: public.hpke, signing: public.signing };
@@ -393,7 +397,7 @@ fn with_a_damaged_authority(fleet: &Fleet) -> Vec<u8> {
     writer.finish(&seal).expect("a snapshot").0
 }
 
-/// Nobody runs: it is noticed before the fleet is asked for anything.
+/// No coordinator is running, so the error must be detected before the fleet is contacted.
 #[tokio::test]
 async fn snapshot_restore_opens_the_authority_before_anything_else() {
     let fleet = Fleet::prepare(Settings::default()).await;

@@ -1,4 +1,5 @@
-//! A fleet is founded on its first host, and others join it with one-time tokens.
+//! Tests of initializing a fleet on its first host and joining other coordinators with single-use
+//! tokens.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -15,7 +16,7 @@ use tests::client::assert_refused;
 use tests::wait::until_so;
 use tests::{Answer, Cli, Fleet, Founded, Host, Party};
 
-/// Hosts on loopback.
+/// Returns a factory for `count` hosts on the loopback interface.
 fn loopback(count: u64) -> impl FnOnce(&Path) -> Vec<Host> {
     move |root| (1..=count).map(|number| Host::on_loopback(root, number)).collect()
 }
@@ -41,17 +42,17 @@ async fn fleet_init_founds_a_fleet_that_runs_and_keeps_its_root_sealed() {
         let entry = entry.expect("readable");
         let (path, mode) = (entry.path(), entry.metadata().expect("readable").permissions().mode());
         let expected = if entry.file_type().is_dir() { 0o700 } else { 0o600 };
-        // What the coordinator makes is its own business.
+        // Skip the data directory, which the coordinator manages.
         if !path.starts_with(host.join("data")) {
             assert_eq!(mode & 0o777, expected, "{}", path.display());
         }
     }
-    // A second one in its place is refused, and changes nothing.
+    // A second initialization in the same directory is rejected and changes nothing.
     let before = fleet.hosts[0].text("coordinator.toml");
     fleet.init(&[]).await.assert_refused("twice", Code::AlreadyExists, &["not empty", "choose"]);
     assert_eq!(fleet.hosts[0].text("coordinator.toml"), before);
 
-    // Its first admin is listed like everybody.
+    // The first admin is listed like any other user.
     until_so("the first admin is listed", async || {
         let listed = fleet.json(0, &["operator", "list"]).await;
         let admin = &listed[0];
@@ -59,7 +60,8 @@ async fn fleet_init_founds_a_fleet_that_runs_and_keeps_its_root_sealed() {
     })
     .await;
 
-    // The root's key is sealed to the recovery key, in the file and in the fleet's state.
+    // The root CA key is encrypted with the recovery key, both in the file and in the replicated
+    // state.
     let admin = fleet.admin().load().expect("the operator's files");
     let root = certificates_of(fleet.hosts[0].text("tls/ca.pem").as_bytes()).expect("a root");
     let sealed = std::fs::read(host.join("tls/authority.sealed")).expect("the sealed key");
@@ -71,21 +73,21 @@ async fn fleet_init_founds_a_fleet_that_runs_and_keeps_its_root_sealed() {
         files_below(&log).iter().any(|path| holds(path, &sealed))
     })
     .await;
-    // It is what brings the authority back: the file is not needed any more.
+    // The copy in the state is enough to recover the CA, so the file is no longer needed.
     std::fs::remove_file(host.join("tls/authority.sealed")).expect("removed");
     assert!(fleet.hosts[0].stop().await.success());
     fleet.hosts[0].start();
     fleet.serves().await;
     let made = fleet.json(0, &["node", "token", "two", "--address", "two.example:7401"]).await;
     assert!(made["token"].as_str().is_some_and(|token| token.starts_with("strongroom-join-")));
-    // Nowhere is the root's key in clear, and the coordinators' key only where it belongs.
+    // The root key is never stored in plaintext, and the intermediate key only in its own file.
     let authority = PrivateKey::from_pem(&fleet.hosts[0].text("tls/authority.key")).expect("a key");
     let root = PrivateKey::from_der(&key).expect("a private key");
     for path in files_below(fleet.directory()) {
         for (whose, key) in [("root", &root), ("authority", &authority)] {
             let pem = key.to_pem();
             let line = pem.lines().nth(1).expect("a line of base64");
-            // Behind the document's head, which all such keys share.
+            // Skip the DER header, which all such keys share.
             let secret = &key.as_der()[36..68];
             if whose == "authority" && path.ends_with("tls/authority.key") {
                 continue;
@@ -139,7 +141,7 @@ async fn fleet_init_bad_input_is_refused_and_leaves_nothing() {
 #[tokio::test]
 async fn join_by_token_makes_a_fleet_of_three_and_each_token_is_good_once() {
     let mut fleet = Founded::prepare(loopback(4)).await;
-    // What a lost coordinator's config said, of which one section is the host's own.
+    // The config of a lost coordinator. Its `name` is specific to that host.
     let settings = fleet.directory().join("settings.toml");
     std::fs::write(fleet.directory().join("store.env"), "AWS_ACCESS_KEY_ID=x\n").expect("written");
     let text = format!(
@@ -152,7 +154,7 @@ async fn join_by_token_makes_a_fleet_of_three_and_each_token_is_good_once() {
     fleet.hosts[0].start();
     fleet.serves().await;
     fleet.join_and_vote(1).await;
-    // Whoever leads next saves snapshots, too.
+    // Joined nodes inherit the settings, so that any future leader also saves snapshots.
     for host in &fleet.hosts[..2] {
         let config = host.text("coordinator.toml");
         for part in ["uploads_max = 63", "[snapshots]", "0 0 1 1 *"] {
@@ -160,8 +162,8 @@ async fn join_by_token_makes_a_fleet_of_three_and_each_token_is_good_once() {
         }
         assert_eq!(host.text("settings/snapshots.credentials"), "AWS_ACCESS_KEY_ID=x\n");
     }
-    // As in a container: what it needs by environment and files, joined and run by one command that
-    // may be given again and again.
+    // Join as a container would: configured by environment variables and files, with one idempotent
+    // command that joins and runs.
     let token = fleet.token(2, &[]).await;
     let path = fleet.directory().join("token");
     std::fs::write(&path, format!("{token}\n")).expect("a file");
@@ -190,7 +192,8 @@ async fn join_by_token_makes_a_fleet_of_three_and_each_token_is_good_once() {
             && nodes.iter().all(|node| node["voter"] == true && node["reachable"] == true)
     })
     .await;
-    // The first may go: two of three decide, and both can let others join.
+    // The first host is no longer needed: the other two form a quorum, and both can admit new
+    // nodes.
     fleet.hosts[0].kill();
     let registered = until_registered(&fleet).await;
     assert_eq!(registered, "harbour");
@@ -205,12 +208,13 @@ async fn until_registered(fleet: &Founded) -> String {
     done["name"].as_str().expect("a name").to_owned()
 }
 
-/// All of them get one and the same word; nobody learns which.
+/// Checks that used, guessed and expired tokens all get the same error, which does not reveal the
+/// cause.
 async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
     let word = "the join token is not valid: create a new one with `strongroom node token`";
     let done = fleet.join(3, used).await;
     done.assert_refused("a used token", Code::PermissionDenied, &[word]);
-    // Nothing is left that would look like a coordinator, and the next try is free to succeed.
+    // The failed join leaves no coordinator config behind to block the next attempt.
     assert!(!fleet.hosts[3].directory().join("coordinator.toml").exists());
 
     let admin = fleet.admin().load().expect("the operator's files");
@@ -236,7 +240,7 @@ async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
     let guessed = ask(id, secret, request.clone(), "").await;
     assert_refused("a guessed token", guessed, Code::PermissionDenied, &[word]);
 
-    // One made by hand, so that its secret is known.
+    // Create a token through the API, so that its secret is known.
     let operator = Party::with(&fleet.admin());
     let make = |secret: &[u8; 32], name: &str, ttl_ms| v1::CreateJoinTokenRequest {
         write_id: Some(operator.write_id()),
@@ -256,17 +260,17 @@ async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
     assert_refused("another address", elsewhere, Code::InvalidArgument, &parts);
     let forged = ask(id, secret, b"nothing".to_vec(), "").await;
     assert_refused("no request", forged, Code::InvalidArgument, &["certificate signing request"]);
-    // None of these has used it up.
+    // None of those failures consumed the token.
     let first = ask(id, secret, request.clone(), "").await.expect("joined");
     assert_eq!((first.node_id, first.name.as_str(), first.members.len()), (4, "four", 3));
-    // The answer was lost: the same key gets the same id, another key nothing.
+    // After a lost response, a retry with the same key gets the same ID. Another key is rejected.
     let again = ask(id, secret, request, "four.example:7401").await.expect("joined");
     assert_eq!(again.node_id, 4);
     let other = PrivateKey::generate().and_then(|key| key.request()).expect("a request");
     let refused = ask(id, secret, other, "").await;
     assert_refused("another key", refused, Code::PermissionDenied, &[word]);
 
-    // A late one; asked with a wrong address, so that only time changes the answer.
+    // Poll with a wrong address until the token expires, so that polling cannot consume it.
     SystemRandom.fill(&mut secret);
     let made = operator.fleet(&address).create_join_token(make(&secret, "five", 700)).await;
     assert!(made.answer().is_ok());
@@ -276,7 +280,7 @@ async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
         refused.code() == Code::PermissionDenied && refused.message().contains(word)
     })
     .await;
-    // Names and addresses of those who are there make no token.
+    // A token cannot reuse the name or address of an existing member.
     for (arguments, parts) in [
         (["coordinator-2", "--address", "new:1"], ["name", "node 2"]),
         (["new", "--address", &address], ["address", "node 2"]),
@@ -284,10 +288,10 @@ async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
         let done = fleet.operate(1, &[&["node", "token"][..], &arguments].concat()).await;
         done.assert_refused("a taken one", Code::AlreadyExists, &parts);
     }
-    // Nobody could give it a certificate.
+    // `node add` is rejected, because the node would have no way to get a certificate.
     let done = fleet.operate(1, &["node", "add", "six", "--address", "six:1"]).await;
     done.assert_refused("no token", Code::Conflict, &["node token six --address six:1"]);
-    // One that was removed does not come back by a new token as what it was.
+    // A removed node cannot rejoin under its old identity, even with a new token.
     fleet.hosts[0].start();
     fleet.json(1, &["node", "remove", "coordinator-3"]).await;
     let anew = fleet.token(2, &[]).await;
@@ -296,7 +300,8 @@ async fn used_guessed_and_late_tokens(fleet: &mut Founded, used: &str) {
     done.assert_refused("a removed one", Code::PermissionDenied, &parts);
 }
 
-/// A second fleet beside one that runs would take its agents away.
+/// Checks that a running fleet cannot be initialized again from its snapshot, since the copy would
+/// take over its agents.
 async fn founded_again_while_it_runs(fleet: &Founded) {
     let at = |name: &str| fleet.directory().join(name).display().to_string();
     let (snapshot, directory, key) = (at("runs.snapshot"), at("again"), at("keys/recovery.key"));
@@ -318,7 +323,7 @@ async fn founded_again_while_it_runs(fleet: &Founded) {
 async fn join_refuses_a_coordinator_that_is_not_of_the_tokens_fleet() {
     let mut fleet = Founded::found(loopback(2)).await;
     let token = fleet.token(1, &[]).await;
-    // Another fleet at the same address, as after a mistake, or by somebody who wants to be it.
+    // Start another fleet at the same address, as a mistake or an impostor would.
     fleet.hosts[0].kill();
     std::fs::remove_dir_all(fleet.hosts[0].directory()).expect("removed");
     let _ = fleet.init(&[]).await.success();
@@ -332,7 +337,7 @@ async fn join_refuses_a_coordinator_that_is_not_of_the_tokens_fleet() {
     );
     let done = fleet.join(1, &token[..token.len() - 1]).await;
     done.assert_refused("a cut token", Code::InvalidArgument, &["truncated or mistyped"]);
-    // A directory that belongs to a coordinator of another fleet.
+    // Try a directory that belongs to a coordinator of another fleet.
     let mine = fleet.token(1, &[]).await;
     let _ = fleet.join(1, &mine).await.success();
     let done = fleet.join(1, &token).await;
@@ -341,7 +346,7 @@ async fn join_refuses_a_coordinator_that_is_not_of_the_tokens_fleet() {
     assert_eq!((&again["already"], &again["node_id"]), (&true.into(), &2.into()));
 }
 
-/// Everything but joining asks for a certificate, whatever is added to the schema.
+/// Every RPC except joining requires a client certificate, including any added to the schema later.
 #[tokio::test]
 async fn join_is_all_that_answers_without_a_certificate() {
     let fleet = Fleet::start().await;
@@ -373,14 +378,14 @@ async fn join_is_all_that_answers_without_a_certificate() {
         let answer = client.unary(tonic::Request::new(()), path, codec).await;
         let refused = answer.answer().expect_err(&method);
         if method.starts_with("/strongroom.v1.Join/") {
-            // This fleet has its certificates from elsewhere, and says so.
+            // This fleet uses an external CA, so joining is unavailable.
             assert_eq!(refused.code(), Code::Unavailable, "{method}: {refused}");
         } else {
             let code = (refused.code(), refused.message().contains("no client certificate"));
             assert_eq!(code, (Code::Unauthenticated, true), "{method}: {refused}");
         }
     }
-    // No token where there is no authority to certify with.
+    // Tokens cannot be created without a built-in CA.
     let done = fleet.admin_cli().run(&["node", "token", "four", "--address", "four:7401"]).await;
     done.assert_refused("a token", Code::Conflict, &["no built-in CA", "node add"]);
     fleet.assert_quiet(&[]);

@@ -1,5 +1,5 @@
-//! Everything that a fleet does with keys, one after the other, and then every byte that its coordinators
-//! kept, logged and measured is searched for what they must not know (K1).
+//! Runs every key operation on a fleet, then searches the coordinators' files, logs and metrics for
+//! secrets (K1).
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use tests::wait::until_so;
 use crate::enroll::{Enrolled, cluster_token, enroll_operator, loopback, text};
 use crate::keys::{contains, files_below, keys_in};
 
-/// A word that must be nowhere, with what it is.
+/// A description and a byte string that must not appear anywhere.
 type Needle = (String, Vec<u8>);
 
 fn key_needles(file: &Path) -> Vec<Needle> {
@@ -23,14 +23,14 @@ fn key_needles(file: &Path) -> Vec<Needle> {
     found.into_iter().flat_map(both).collect()
 }
 
-/// The end of a share's value, in the groups that people read.
+/// Returns the end of a share's value, in its human-readable grouping.
 fn share_needle(file: &Path) -> Needle {
     let written = std::fs::read_to_string(file).expect("a share is text");
     let end = written.lines().last().and_then(|text| text.splitn(7, ' ').last()).expect("its text");
     (format!("the end of {}", file.display()), end.as_bytes().to_vec())
 }
 
-/// The private part of a PEM key: one of its lines.
+/// Returns one line from the secret part of a PEM key.
 fn pem_needle(file: &Path) -> Needle {
     let written = std::fs::read_to_string(file).expect("a key is text");
     let line = written.lines().nth(2).expect("a line of it").as_bytes().to_vec();
@@ -60,12 +60,12 @@ async fn invariant_k1_a_full_run_leaves_nothing_secret_with_the_coordinators() {
     let mut needles: Vec<Needle> = Vec::new();
     let mut note = |word: &str| needles.push((word.to_owned(), word.as_bytes().to_vec()));
 
-    // Tokens: used, open, and withdrawn.
+    // Tokens, both used and unused.
     let token = cluster_token(&fleet, &["harbour"]).await;
     let open = cluster_token(&fleet, &["never-comes"]).await;
     let joining = ["node", "token", "four", "--address", "10.9.9.9:7401"];
     let joining = fleet.json(0, &joining).await["token"].as_str().expect("a token").to_owned();
-    // The 32 bytes of the secret stand behind what all tokens of a fleet have in common.
+    // The 32-byte secret follows a prefix that all tokens of a fleet share.
     for (token, before) in
         [(&token, 2 + 16 + 32 + 32), (&open, 2 + 16 + 32 + 32), (&joining, 1 + 16 + 32)]
     {
@@ -96,7 +96,7 @@ async fn invariant_k1_a_full_run_leaves_nothing_secret_with_the_coordinators() {
     agent.start().await;
     let _ = agent.backup().await.success();
 
-    // Keys that change, each as it was and as it is.
+    // Rotate keys, and search for both the old and the new values.
     let state = agent.directory.join("state");
     needles.extend(key_needles(&state.join("kek.key")));
     needles.extend(key_needles(&state.join("signing.key")));
@@ -138,7 +138,7 @@ async fn invariant_k1_a_full_run_leaves_nothing_secret_with_the_coordinators() {
     let attest = ["key", "attest", text(&share), "--recovery-pub", text(&recovery)];
     let _ = fleet.json(0, &attest).await;
 
-    // People, a refusal, a restore, a hold; and what is written for elsewhere.
+    // Add a user, a refusal, a restore, a hold and exports.
     let ann = enroll_operator(&fleet, "ann", "viewer", &["--recovery-key", text(&recovery)]).await;
     needles.push(pem_needle(&ann.join("operator.key")));
     needles.push(pem_needle(&agent.tls().key));
@@ -158,7 +158,7 @@ async fn invariant_k1_a_full_run_leaves_nothing_secret_with_the_coordinators() {
 
     let mut places = files_below(&written);
     for (host, port) in fleet.hosts.iter().zip(&ports) {
-        // The first operator's directory is beside the first coordinator's, and no part of it.
+        // Skip the first user's directory, which is stored next to the first coordinator's files.
         let own = files_below(host.directory());
         places.extend(own.into_iter().filter(|(path, _)| !path.starts_with(fleet.operator())));
         places.push((host.name().into(), host.log().text().into_bytes()));
@@ -173,7 +173,7 @@ async fn invariant_k1_a_full_run_leaves_nothing_secret_with_the_coordinators() {
             assert!(!contains(bytes, needle), "{name} is in {}", path.display());
         }
     }
-    // The search finds what is there.
+    // Check that the search finds secrets where they do exist.
     let found = |file: &Path| {
         let bytes = std::fs::read(file).expect("read");
         needles.iter().any(|(_, needle)| contains(&bytes, needle))

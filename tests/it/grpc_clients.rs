@@ -1,4 +1,5 @@
-//! The example clients against a fleet that was founded as people do, under a certificate that renews itself.
+//! Runs the example gRPC clients against a fleet created by `fleet init`, with a certificate that
+//! is renewed during the test.
 
 use std::path::Path;
 use std::process::{Command, Stdio};
@@ -11,7 +12,7 @@ use tests::{Cli, Founded};
 
 use crate::enroll::{Enrolled, cluster_token, enroll_operator, loopback, operate, text};
 
-/// Asks for the schema as Python's own library does, which speaks the older version only.
+/// Fetches the schema with Python's reflection library, which supports only `v1alpha`.
 const REFLECTION: &str = "\
 import grpc, pathlib, sys
 from grpc_reflection.v1alpha.proto_reflection_descriptor_database import ProtoReflectionDescriptorDatabase
@@ -47,7 +48,7 @@ async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_re
 
     let dashboard = enroll_operator(&fleet, "dashboard", "viewer", &[]).await;
     let ends = SystemClock.now().plus_millis(24_000);
-    // Nobody listens at the first address.
+    // Nothing listens on the first address.
     let nobody = tests::ports::Port::reserve();
     let nobody = nobody.address();
     let (id, address) = (status["fleet_id"].as_str().expect("an id"), fleet.hosts[0].address());
@@ -90,7 +91,7 @@ async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_re
         }
         for (_, out) in &clients {
             until_so(&format!("{} has {expected:?}", out.display()), async || {
-                // The timer of the page.
+                // Simulates the documented timer that renews the certificate.
                 let _ = operate(&dashboard, &["status", "--wait"]).await.success();
                 lines(out).len() >= expected.len()
             })
@@ -99,7 +100,7 @@ async fn grpc_clients_in_python_and_go_list_and_watch_through_a_restart_and_a_re
         }
     }
     for (process, _) in &mut clients {
-        // Waiting closes its standard input.
+        // `wait` closes the client's stdin, which stops it.
         process.wait().expect("it ends");
     }
 }

@@ -1,4 +1,4 @@
-//! The example gRPC clients leave a frozen coordinator for the next one.
+//! Tests that the example gRPC clients fail over from a frozen coordinator to the next one.
 
 use std::time::Duration;
 

@@ -1,4 +1,5 @@
-//! Lists as programs ask for them: pages, filters, order; names and ids; writes without an id.
+//! Tests of the gRPC list APIs: pagination, filters, ordering, lookup by name or ID, and writes
+//! without a write ID.
 
 use std::collections::HashMap;
 
@@ -20,13 +21,14 @@ fn term(key: &str, value: &str) -> Vec<v1::LabelTerm> {
     vec![v1::LabelTerm { key: key.to_owned(), values: vec![value.to_owned()], negated: false }]
 }
 
-/// Without a write id.
+/// Builds a registration request without a write ID.
 fn registration(name: &str, labels: HashMap<String, String>) -> v1::RegisterClusterRequest {
     let signing_key = vec![1; 32].into();
     v1::RegisterClusterRequest { name: name.to_owned(), signing_key, labels, ..Default::default() }
 }
 
-/// Labels of the largest size make a few thousand clusters what ten thousand usual ones are.
+/// With maximum-size labels, a few thousand clusters take as much space as ten thousand typical
+/// ones.
 #[tokio::test]
 async fn grpc_lists_of_a_fleet_that_no_single_answer_holds() {
     const CLUSTERS: usize = 2200;
@@ -45,7 +47,7 @@ async fn grpc_lists_of_a_fleet_that_no_single_answer_holds() {
 
     let whole = client.clone().get_status(v1::GetStatusRequest::default()).await.answer();
     assert_refused("all at once", whole, Code::TooLarge, &[]);
-    // Who asks as before, and takes so much, gets what he got.
+    // An older client that does not paginate still gets everything if it accepts large messages.
     let mut older = client.clone().max_decoding_message_size(64 << 20);
     let whole = older.get_status(v1::GetStatusRequest::default()).await.answer().expect("a status");
     let all =
@@ -114,7 +116,7 @@ async fn grpc_lists_have_filters_and_order_and_take_names_or_ids() {
         (v1::ListClusterStatusesRequest { cluster: quay.id.to_string(), ..by(Name) }, &["quay"]),
     ] {
         for (at, name) in expected.iter().enumerate() {
-            // Each page from another coordinator.
+            // Fetch each page from a different coordinator.
             let mut client = admin.fleet(&fleet.address(at as u64 + 1));
             let page =
                 client.list_cluster_statuses(request.clone()).await.answer().expect("a page");
@@ -211,7 +213,7 @@ async fn grpc_lists_have_filters_and_order_and_take_names_or_ids() {
         .expect("it leads");
     assert_eq!(fleet.leader().await, other);
 
-    // A name that is another cluster's id is never taken for either in silence.
+    // A name that equals another cluster's ID is rejected as ambiguous.
     client
         .register_cluster(registration(&quay.id.to_string(), HashMap::new()))
         .await

@@ -1,4 +1,5 @@
-//! Watches: what they tell, from where they go on, and when they say that they cannot.
+//! Tests of the watch API: the updates that it delivers, resumption, and the errors when it cannot
+//! resume.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
@@ -48,7 +49,7 @@ fn word(update: &v1::Update) -> String {
     format!("{} {what}", update.cluster_name)
 }
 
-/// All up to the first answer without updates that has come to this index.
+/// Collects update descriptions until an empty response at or after `index`.
 async fn words(mut answers: Answers, index: u64) -> Vec<String> {
     let mut words = Vec::new();
     loop {
@@ -129,12 +130,12 @@ async fn grpc_watch_tells_what_happened_after_a_list_on_every_coordinator() {
         assert_refused(part, refused, code, &[part]);
     }
 
-    // A coordinator that is stopped does not wait for its watches.
+    // A coordinator shuts down without waiting for its watches.
     let mut open = watch(&viewer, &fleet.address(3), after(None)).await.expect("a watch");
     assert!(fleet.node_mut(3).stop().await.success());
     let ended = until("the watch ends", async || next(&mut open).await.err()).await;
     assert_refused::<()>("a stop", Err(ended), Code::Unavailable, &["shutting down"]);
-    // One that is alone does not pass for a quiet fleet.
+    // A coordinator without a quorum ends the watch instead of appearing idle.
     let mut open = watch(&viewer, &address, after(None)).await.expect("a watch");
     fleet.node_mut(2).kill();
     let ended = until("the watch ends", async || next(&mut open).await.err()).await;
@@ -166,10 +167,10 @@ async fn grpc_watch_from_before_a_coordinators_snapshot_is_refused_with_the_olde
     watch(&viewer, &fleet.address(2), from_there).await.expect("from there it goes on");
 }
 
-/// What a client has been told of new clusters, and how far it has come.
+/// The new clusters that a watch client has received, and its resume position.
 struct Told {
     read: Option<v1::ReadInfo>,
-    /// The log index of each: they are called `c0`, `c1` and so on.
+    /// The log index of each cluster. They are named `c0`, `c1` and so on.
     clusters: Vec<u64>,
 }
 
@@ -183,7 +184,7 @@ impl Told {
         .await
     }
 
-    /// Until it knows of so many, or the watch breaks.
+    /// Receives updates until `clusters` clusters are known or the watch fails.
     async fn listen(&mut self, answers: &mut Answers, clusters: usize) {
         let begun = Instant::now();
         while self.clusters.len() < clusters {
@@ -199,7 +200,7 @@ impl Told {
     }
 }
 
-/// Each time the watch is at the leader, and writes are under way.
+/// At each kill, the watch is connected to the leader and writes are in progress.
 #[tokio::test]
 async fn grpc_watch_misses_nothing_and_tells_nothing_twice_through_a_hundred_killed_leaders() {
     const KILLS: usize = 100;

@@ -1,10 +1,10 @@
-//! Who restores what is gone is told where it still is.
+//! Tests that restoring a deleted item points to a backup that still has it.
 
 use proto_types::Code;
 use serde_json::Value;
 use tests::{Agent, Cli, Shared};
 
-/// What changed, and in which points, newest first.
+/// Returns each change with its first and last backup, newest first.
 fn states(history: &Value) -> Vec<(String, String, String)> {
     let items = history["items"].as_array().expect("a list");
     assert_eq!(items.len(), 1, "{history}");
@@ -33,7 +33,7 @@ async fn history_leads_back_to_what_is_gone() {
     let unchanged = agent.backup().await;
     let point = |number: u64| format!("{}@{number}", agent.cluster);
 
-    // The newest point lacks it: the error leads to the one that has it last.
+    // The newest backup lacks the file, so the error names the last one that has it.
     let out = fleet.scratch("out").join("restored");
     let lost = agent.restore(&["--include", "menu*"], &out).await;
     let has_it = format!("menu[1].txt is in {}", point(stew));
@@ -62,7 +62,7 @@ async fn history_leads_back_to_what_is_gone() {
         ]
     );
     assert_eq!(history["points"].as_u64(), Some(unchanged), "{history}");
-    // The command that it prints is one that works.
+    // The printed command works.
     let command = history["items"][0]["states"][2]["command"].as_str().expect("a command");
     let words =
         command.replace('\'', "").replace("--to restored", &format!("--to {}", out.display()));
@@ -71,7 +71,7 @@ async fn history_leads_back_to_what_is_gone() {
     let back = std::fs::read(out.join("menu[1].txt")).expect("it is back");
     assert_eq!((back.as_slice(), out.join("prices").exists()), (&b"soup"[..], false));
 
-    // Files tell the same of the points that they hold, without any fleet.
+    // Exports give the same history for the backups that they contain, without a coordinator.
     let mut from = vec!["backup".to_owned(), "history".into(), "menu[1].txt".into()];
     from.extend(["--kek".into(), kek.to_owned()]);
     for number in [soup, gone, stew] {

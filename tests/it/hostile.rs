@@ -1,5 +1,5 @@
-//! Coordinators that lie to the agent and to the command line, both as people run them (K3). Each lie is
-//! told by a process with a true certificate, between them and an honest fleet.
+//! Tests that the real agent and CLI detect a malicious coordinator (K3). A proxy with a valid
+//! coordinator certificate tampers with the responses of an honest fleet.
 
 use std::path::Path;
 
@@ -33,8 +33,8 @@ async fn newest(fleet: &Fleet, cluster: &str, sequence: u64) -> v1::GetPointResp
     viewer.catalog(&fleet.address(1)).get_point(request).await.answer().expect("a point")
 }
 
-/// A point as a coordinator can make one: it knows the ids and the recovery key's public half, and has keys of
-/// its own.
+/// Forges a backup as a coordinator could: it knows the IDs and the public recovery key, and uses
+/// its own keys.
 fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> PointFiles {
     let random = &SystemRandom;
     let (kek, signing) = (bundle::Kek::generate(random), bundle::SigningKey::generate(random));
@@ -51,7 +51,7 @@ fn forge(fleet: &Fleet, agent: &Agent, second: &v1::Point) -> PointFiles {
     PointFiles::seal(&keyring, identity, Parent::NONE, &contents, &fleet.recovery_public())
 }
 
-/// The fleet's word for it.
+/// Returns the catalog entry for a forged backup.
 fn forged_point(second: &v1::Point, files: &PointFiles) -> v1::Point {
     let bundles = files.all().map(|sealed| v1::BundleInfo {
         bundle_id: sealed.id_bytes(),
@@ -72,7 +72,7 @@ fn forged_point(second: &v1::Point, files: &PointFiles) -> v1::Point {
     }
 }
 
-/// Stands between an agent, which does not run, and the first coordinator.
+/// Inserts a malicious proxy between a stopped agent and the first coordinator.
 pub(crate) async fn between(fleet: &Fleet, agent: &Agent) -> Liar {
     let certificate = fleet.pki.issue("between", Who::Coordinator(NodeId::new(1)));
     let config = std::fs::read_to_string(agent.config()).expect("agent.toml");
@@ -102,7 +102,8 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     let quays = newest(&fleet, quays.0, quays.1).await;
     let [first, second, quays] = [first, second, quays].map(|answer| answer.point.expect("one"));
 
-    // The command line, which has seen the newest point and knows the cluster's signing key.
+    // Start with the CLI, which has seen the newest backup and has pinned the cluster's signing
+    // key.
     let certificate = fleet.pki.issue("liar", Who::Coordinator(NodeId::new(1)));
     let admin = fleet.operator(Role::Admin);
     let liar = Liar::start(&certificate, &fleet.address(1), &admin).await;
@@ -147,7 +148,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
             },
         ),
     ];
-    // Which of the checks comes first is not the matter here.
+    // It does not matter which check fails first.
     let noticed = [Code::Rollback, Code::WrongCluster, Code::BadSignature, Code::WrongKey];
     for (what, point) in lies {
         liar.tell(move |path, message| {
@@ -160,7 +161,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
         assert!(is_noticed, "{what}: {done:?}");
         assert!(!to.exists(), "{what}: nothing was restored");
     }
-    // A whole point of its own making, sealed to the true recovery key: only who signed it tells.
+    // A fully forged backup, encrypted with the real recovery key. Only its signature exposes it.
     let forged = forge(&fleet, &agent, &second);
     liar.forge(&forged.all());
     let forged = forged_point(&second, &forged);
@@ -176,7 +177,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     let is_noticed = noticed.iter().any(|code| done.check_refused("forged", *code, &[]).is_ok());
     assert!(is_noticed && !to.exists(), "{done:?}");
 
-    // A recovery key of its own, where a token is to pin one.
+    // Substitute the recovery key that a token would pin.
     let stranger = bundle::RecoverySecret::generate(&SystemRandom).public();
     let fingerprint = stranger.fingerprint();
     liar.tell(move |path, message| {
@@ -188,8 +189,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     let enroll = ["cluster", "enroll", "new", "--recovery-key", shown(&trusted)];
     misled.run(&enroll).await.assert_refused("a recovery key", Code::WrongKey, &["do not trust"]);
 
-    // The agent, through a liar of its own.
-    // It notes what was acknowledged a little later.
+    // Now test the agent through its own proxy. It records acknowledgments after a short delay.
     let notes = agent.directory().join("head.json");
     until_so("the agent noted its newest point", async || {
         std::fs::read_to_string(&notes).is_ok_and(|noted| noted.contains("\"sequence\": 2"))
@@ -211,8 +211,8 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     })
     .await;
     process.kill();
-    // An older manifest, other clusters' bundles, keys of its own in the newest point: the agent adds nothing to
-    // any of them.
+    // The agent must not build on an older manifest, another cluster's bundles, or forged keys in
+    // the newest backup.
     liar.forge(&forge(&fleet, &agent, &second).all());
     let of_quay = v1::Point { cluster_id: second.cluster_id.clone(), ..quays.clone() };
     for (what, point) in [
@@ -227,7 +227,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
         });
         let file = fleet.scratch("noticed").join(format!("{}.json", what.replace(' ', "-")));
         let process = Process::start("agent", &mut agent.run_command(), &file);
-        // It may end over it, or ask again: what counts is that it says so, and adds nothing.
+        // The agent may exit or retry, as long as it reports the problem and commits nothing.
         until_so(&format!("the agent notices {what}"), async || {
             let said = std::fs::read_to_string(&file).unwrap_or_default();
             said.contains("\"code\":\"")
@@ -237,7 +237,8 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
         let after = newest(&fleet, "harbour", 2).await.cluster.expect("a cluster");
         assert_eq!(after.head_sequence, 2, "{what}: nothing was added to it");
     }
-    // The newest point dropped: the agent has its acknowledgement, tells people, and goes on from there.
+    // Hide the newest backup. The agent has its acknowledgment, so it reports the rollback and
+    // continues.
     let dropped = first.clone();
     liar.tell(move |path, message| {
         let mut answer = v1::OpenAgentSessionResponse::decode(message).ok()?;
@@ -252,7 +253,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
         })
     })
     .await;
-    // With an honest one it goes on, and what it noticed is for people to read.
+    // With honest responses, backups resume and the finding is visible.
     liar.tell(|_, _| None);
     assert!(agent.backup().await >= 3);
     let found = other.cli.json(&["finding", "list"]).await;
@@ -261,7 +262,7 @@ async fn invariant_k3_agent_and_command_line_notice_each_lie_of_a_coordinator() 
     assert!(kinds.contains(&"head-rolled-back".to_owned()), "{kinds:?}");
 }
 
-/// The agent anew, with these coordinators in its config.
+/// Starts the agent with these coordinator addresses in its config.
 async fn start_with(agent: &mut Agent, addresses: &[String]) {
     let config = std::fs::read_to_string(agent.config()).expect("agent.toml");
     let line =
@@ -287,7 +288,7 @@ async fn invariant_k3_a_point_that_one_coordinator_acknowledges_alone_is_made_an
     agent.kill();
     let liar = between(&fleet, &agent).await;
     liar.swallow_commits();
-    // One that is small, one that is uploaded, and one that says that nothing changed.
+    // Test an inline backup, an uploaded one, and an unchanged one.
     let large = tests::points::noise(50_000, 1);
     for (round, content) in [&b"second\n"[..], &large, &large].into_iter().enumerate() {
         if round < 2 {
@@ -312,20 +313,20 @@ async fn invariant_k3_a_second_opinion_that_is_false_or_not_to_be_had_stops_no_b
     let mut agent = Agent::enrol(&fleet, "harbour", &source, &[]).await;
     agent.backup().await;
 
-    // The others of its config do not answer: it is said.
+    // If the other configured coordinators do not respond, the backup is reported as unconfirmed.
     agent.kill();
     let nobody = tests::ports::Port::reserve();
     start_with(&mut agent, &[fleet.address(1), nobody.address()]).await;
     let done = agent.try_backup().await.success();
     assert_eq!(done.json()["unconfirmed"], true);
-    // One address, as of a load balancer, promises no more than one word.
+    // With a single address, such as a load balancer, no second confirmation is expected.
     agent.kill();
     start_with(&mut agent, &[fleet.address(1)]).await;
     let done = agent.try_backup().await.success();
     assert!(done.json()["unconfirmed"].is_null(), "{done:?}");
     assert_eq!(dispute(&agent).await, None);
 
-    // One denies what is there, and two have it.
+    // One coordinator denies a backup that the other two have.
     agent.kill();
     let liar = between(&fleet, &agent).await;
     liar.tell(|path, message| {
@@ -334,7 +335,7 @@ async fn invariant_k3_a_second_opinion_that_is_false_or_not_to_be_had_stops_no_b
         path.ends_with("/GetKeyStatus").then(|| answer.encode_to_vec())
     });
     start_with(&mut agent, &[fleet.address(1), liar.address(), fleet.address(3)]).await;
-    // Where it is slow, the third one is heard first.
+    // Retry, because the third coordinator may respond before the proxy.
     let told = tests::until("the lie is told", async || {
         let _ = agent.try_backup().await.success();
         let told = dispute(&agent).await;

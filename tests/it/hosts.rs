@@ -1,5 +1,5 @@
-//! A fleet on three hosts, as far as one machine has three: each coordinator in a network namespace
-//! of its own, with an address of its own, and the agent in a fourth.
+//! Multi-host tests using network namespaces. Each of three coordinators has its own namespace and
+//! address, and the agent runs in a fourth.
 
 use std::path::Path;
 
@@ -22,7 +22,7 @@ fn host(net: &Net, root: &Path, number: u8) -> Host {
     Host::in_namespace(root, u64::from(number), &net.host(number), &address)
 }
 
-/// An agent's directory and process, on the fourth host.
+/// An agent's directory and process on the fourth host.
 struct Agent {
     host: Host,
     _process: Process,
@@ -62,11 +62,11 @@ impl Agent {
         Cli::finish(command).await
     }
 
-    /// Backs up, through whatever is the matter with the fleet; the number of the point.
+    /// Takes a backup, retrying while the fleet is unavailable, and returns its sequence number.
     async fn backup(&self) -> u64 {
         let done = until("a backup", async || {
             let done = self.run(&["backup", "now"]).await;
-            // Not started yet, or between two leaders.
+            // The agent has not started yet, or a leader election is in progress.
             (done.exit != 3).then_some(done)
         })
         .await;
@@ -90,7 +90,7 @@ async fn hosts_three_with_addresses_of_their_own_and_one_cut_off() {
     let agent = Agent::start(&fleet, host(&net, fleet.directory(), AGENT), &source).await;
     assert_eq!(agent.backup().await, 1);
 
-    // The leader is cut off: it is there, and nobody hears of it.
+    // Partition the leader, which keeps running.
     let nodes = fleet.json(0, &["node", "list"]).await["nodes"].clone();
     let nodes = nodes.as_array().expect("nodes");
     let leader = nodes.iter().position(|node| node["leader"] == true).expect("a leader");
@@ -114,7 +114,7 @@ async fn hosts_three_with_addresses_of_their_own_and_one_cut_off() {
         node["reachable"] == true && node["missing_bundles"] == 0 && node["lag"] == 0
     })
     .await;
-    // With another one gone it is needed.
+    // With another node down, the reconnected one is needed for a quorum.
     fleet.hosts[other].kill();
     let to = fleet.directory().join("restored");
     let key = agent.host.directory().join("kek.key");
@@ -125,7 +125,7 @@ async fn hosts_three_with_addresses_of_their_own_and_one_cut_off() {
     assert_eq!(std::fs::read_to_string(to.join("a")).expect("restored"), "after");
 }
 
-/// What the old leader sends on the other side of the cut is no snapshot, however long it goes on.
+/// A partitioned leader can never complete a snapshot, however long it keeps streaming.
 #[tokio::test]
 async fn invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing() {
     const WHAT: &str = "invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing";
@@ -143,7 +143,7 @@ async fn invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing() {
     fleet.join_and_vote(2).await;
     let source = fleet.directory().join("source");
     std::fs::create_dir(&source).expect("made");
-    // More than all the buffers between the leader's disk and the file.
+    // Larger than all buffers between the leader's disk and the output file.
     std::fs::write(source.join("a"), noise(40 << 20, 7)).expect("written");
     let agent = Agent::start(&fleet, host(&net, fleet.directory(), AGENT), &source).await;
     assert_eq!(agent.backup().await, 1);
@@ -151,7 +151,7 @@ async fn invariant_s1_a_leader_cut_off_from_its_peers_seals_nothing() {
     let leader = fleet.json(0, &["status"]).await["leader_id"].as_u64().expect("a leader");
     let cut = u8::try_from(leader).expect("three");
     let others: Vec<u8> = (1..=3).filter(|number| *number != cut).collect();
-    // Whoever saves hears all three; the leader is asked first.
+    // The CLI that saves the snapshot can reach all three nodes, and tries the leader first.
     let operator_at = |name: &str, order: &[u8]| {
         let addresses = order.iter().map(|n| fleet.hosts[usize::from(*n) - 1].address().to_owned());
         let directory = fleet.directory().join(name);

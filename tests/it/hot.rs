@@ -1,4 +1,4 @@
-//! What runs hot: a slow disk under the leader, a peer that is silent.
+//! Tests of degraded operation: a leader with a slow disk, and an unresponsive peer.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -19,7 +19,7 @@ async fn hot_leadership_leaves_a_slow_disk_which_is_a_finding_until_it_is_fast_a
     let mut inside = Inside::start().await;
     inside.lead(1).await;
     inside.disk(1).set_delay(Duration::from_millis(250));
-    // Each look makes an entry, so that every log has something to sync.
+    // Each poll appends an entry, so that every log has something to sync.
     let leader = until_in(Duration::from_secs(60), "another node leads", async || {
         inside.log_time(2).await;
         let viewer = inside.fleet.operator(Role::Viewer);
@@ -44,10 +44,10 @@ async fn hot_leadership_leaves_a_slow_disk_which_is_a_finding_until_it_is_fast_a
     inside.stop_all().await;
 }
 
-/// Since a majority last said that the leader leads.
+/// Metric for the time since a quorum last acknowledged the leader.
 const ACK_AGE: &str = "strongroom_raft_quorum_ack_age_seconds";
 
-/// A value of a node's metrics.
+/// Returns the value of a node's metric.
 async fn gauge(fleet: &Fleet, node: u64, name: &str) -> Option<f64> {
     value(&fleet.node(node).metrics_address(), name).await
 }
@@ -67,7 +67,7 @@ async fn hot_a_silent_connection_is_dropped_by_our_own_deadlines() {
     cluster.backup(&fleet.address(1), &[Content::file("a", b"before")]).await;
     fleet.caught_up(3).await;
 
-    // Nothing is closed and nothing is answered any more.
+    // Keep the connections open but stop responding.
     let before = proxy.accepted();
     proxy.fall_silent();
     let lag = "strongroom_raft_lag_entries{peer=\"3\"}";
@@ -85,8 +85,8 @@ async fn hot_a_silent_connection_is_dropped_by_our_own_deadlines() {
         (is_silent && lags).then_some(())
     })
     .await;
-    // Both connections to it are given up and made anew, by our deadlines: the old ones say nothing
-    // for ever.
+    // The old connections stay silent forever, so the coordinator's own timeouts must close and
+    // reopen them.
     until_in(Duration::from_secs(20), "connections are made anew", async || {
         (proxy.accepted() > before).then_some(())
     })
@@ -126,7 +126,7 @@ async fn hot_metrics_follow_refusals_snapshots_elections_and_a_lost_majority() {
     refused.assert_refused("a name twice", Code::AlreadyExists, &["harbour"]);
     assert_eq!(gauge(&fleet, leader, rejected).await, Some(1.0));
 
-    // Each refusal is an entry, too.
+    // Each refusal also appends a log entry.
     let snapshot_age = "strongroom_raft_snapshot_age_seconds";
     let first = until("there is a snapshot of the state", async || {
         let _ = admin.run(&register(8)).await;

@@ -1,5 +1,5 @@
-//! A fleet whose coordinators run inside the test, so that it hands in what a process takes from
-//! the machine: clocks and disks.
+//! A fleet whose coordinators run inside the test process, so that tests can inject clocks and
+//! disks.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicI64, AtomicU64, Ordering};
@@ -20,13 +20,13 @@ use tests::{Answer, Fleet, Settings};
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-/// How many times faster than real time passes for the coordinators: what they wait for ten
-/// seconds, a test need not. Their deadlines grow tighter by it, so not by much.
+/// Speed of the coordinators' clocks relative to real time. It shortens waits but also tightens
+/// their deadlines, so it is kept small.
 pub(crate) const SPEED: u64 = 3;
-/// Longer than anything here takes.
+/// Timeout for every wait in this module.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A clock that can be off. All clocks of a test begin together.
+/// A clock with an adjustable offset. All clocks in a test start together.
 pub(crate) struct TestClock {
     started: Instant,
     wall: u64,
@@ -39,12 +39,12 @@ impl TestClock {
         Self { started, wall, offset: AtomicI64::new(0) }
     }
 
-    /// Has it show another time, by so many milliseconds from the right one.
+    /// Sets the offset from the true time in milliseconds.
     pub(crate) fn set_off(&self, millis: i64) {
         self.offset.store(millis, Ordering::SeqCst);
     }
 
-    /// The right time, whatever it shows.
+    /// Returns the true time, ignoring the offset.
     pub(crate) fn right(&self) -> u64 {
         self.wall + self.elapsed_millis()
     }
@@ -60,7 +60,7 @@ impl Clock for TestClock {
     }
 }
 
-/// A disk whose syncs of the log take longer.
+/// A disk that delays syncs of the log.
 #[derive(Debug, Default)]
 pub(crate) struct SlowDisk {
     delay_ms: Arc<AtomicU64>,
@@ -126,7 +126,7 @@ struct SlowFile {
 
 impl SlowFile {
     fn wait(&self) {
-        // Not a wait for a fact: the slowness is what the test is about.
+        // This sleep is the injected latency, not a wait for a condition.
         std::thread::sleep(Duration::from_millis(self.delay_ms.load(Ordering::SeqCst)));
     }
 }
@@ -154,7 +154,7 @@ impl DiskFile for SlowFile {
     }
 }
 
-/// Lets a coordinator apply no further for a while.
+/// Pauses a coordinator's application of log entries.
 #[derive(Debug, Default)]
 pub(crate) struct Brake {
     is_on: Mutex<bool>,
@@ -185,11 +185,11 @@ pub(crate) struct Running {
 
 impl Running {
     pub(crate) fn start(mut config: Config, env: Env, machine: Machine) -> Self {
-        // One recorder per process, and three coordinators.
+        // A process has only one metrics recorder, which three coordinators cannot share.
         config.metrics_listen = None;
         let stop = CancellationToken::new();
         let until = stop.clone();
-        // Threads of the one that ran before may hold its directory for a moment longer.
+        // Threads of the previous instance may briefly still hold the directory lock.
         let give_up = Instant::now() + PATIENCE;
         let ended = tokio::spawn(async move {
             loop {
@@ -205,7 +205,7 @@ impl Running {
         Self { stop, ended }
     }
 
-    /// Stops it as an operator does.
+    /// Shuts the coordinator down gracefully.
     pub(crate) async fn stop(self) {
         self.stop.cancel();
         self.ended.await.expect("no panic").expect("it ends well");
@@ -226,7 +226,7 @@ fn at(node: u64) -> usize {
 }
 
 impl Inside {
-    /// Prepared; nothing runs.
+    /// Prepares the fleet without starting it.
     pub(crate) async fn prepare() -> Self {
         let fleet = Fleet::prepare(Settings::default()).await;
         let started = Instant::now();
@@ -236,7 +236,7 @@ impl Inside {
         Self { fleet, clocks, disks, brakes, running: NODES.map(|_| None).into() }
     }
 
-    /// Running and at the newest level.
+    /// Starts the fleet and waits until it is at the newest feature level.
     pub(crate) async fn start() -> Self {
         let mut inside = Self::prepare().await;
         inside.start_all().await;
@@ -260,7 +260,7 @@ impl Inside {
             self.start_node(node);
         }
         self.status_when("every node runs at the newest level", |status| {
-            // The fleet is founded at that level.
+            // The fleet is initialized at that level.
             let is_founded =
                 status.level == u32::from(Level::NEWEST.get()) && !status.fleet_name.is_empty();
             is_founded && status.nodes.iter().all(|node| node.reachable)
@@ -268,7 +268,7 @@ impl Inside {
         .await;
     }
 
-    /// Starts only these, and waits for nothing.
+    /// Starts only these nodes, without waiting for them.
     pub(crate) fn start_only(&mut self, nodes: &[u64]) {
         nodes.iter().for_each(|node| self.start_node(*node));
     }
@@ -285,7 +285,7 @@ impl Inside {
         self.running[at(node)] = Some(Running::start(config, env, machine));
     }
 
-    /// Stops one as an operator does.
+    /// Shuts one node down gracefully.
     pub(crate) async fn stop(&mut self, node: u64) {
         self.running[at(node)].take().expect("it runs").stop().await;
     }
@@ -298,7 +298,7 @@ impl Inside {
         }
     }
 
-    /// The fleet's status, once it is so.
+    /// Polls the fleet's status until `is_so` accepts it, and returns that status.
     pub(crate) async fn status_when(
         &self,
         what: &str,
@@ -323,7 +323,7 @@ impl Inside {
         .await
     }
 
-    /// Has this node lead, and waits until it does.
+    /// Transfers leadership to `node` and waits until it leads.
     pub(crate) async fn lead(&self, node: u64) {
         let admin = self.fleet.operator(Role::Admin);
         until_in(PATIENCE, "the node leads", async || {
@@ -335,7 +335,7 @@ impl Inside {
         self.status_when("the node leads", |status| status.leader_id == node).await;
     }
 
-    /// Has a log entry made, and gives log time after it.
+    /// Appends a log entry and returns the log time after it.
     pub(crate) async fn log_time(&self, node: u64) -> u64 {
         let admin = self.fleet.operator(Role::Admin);
         let address = self.fleet.address(node);
@@ -354,7 +354,7 @@ impl Inside {
     }
 }
 
-/// Whether a finding of this kind stands; of this node, if it is not 0.
+/// Returns whether a finding of this kind is active for `node`. Use 0 for a finding without a node.
 pub(crate) fn stands(status: &v1::GetStatusResponse, kind: &str, node: u64) -> bool {
     status.findings.iter().any(|finding| finding.kind == kind && finding.node_id == node)
 }

@@ -1,4 +1,5 @@
-//! A person ends a verb that reads a point: the fleet must not wait for a reader that is gone.
+//! Tests that an interrupted restore releases its read lease, so that the fleet does not wait for
+//! it.
 
 use std::os::unix::process::{CommandExt, ExitStatusExt};
 use std::path::Path;
@@ -11,7 +12,7 @@ use tests::{Agent, Fleet};
 
 use crate::enroll::text;
 
-/// Starts a restore and signals it when the first files are there.
+/// Starts a restore and sends `signal` once the first files appear.
 async fn restore_and_signal(mut command: Command, to: &Path, signal: Signal) -> ExitStatus {
     let said = std::fs::File::create(to.with_extension("said")).expect("made");
     command.stdin(Stdio::null()).stdout(Stdio::null()).stderr(said);
@@ -59,7 +60,7 @@ async fn an_interrupted_restore_gives_its_point_back_and_ends_by_the_signal() {
     assert_eq!(ended.signal(), Some(Signal::TERM.as_raw()), "as shells expect: {ended}");
     assert_eq!(reads("after").await, 0, "nobody waits for it");
 
-    // Whoever is to outlive its terminal does.
+    // A restore that ignores SIGHUP, as under `nohup`, runs to completion.
     let to = fleet.scratch("targets").join("stays");
     let command = restore(&to);
     let mut ignoring = Command::new("sh");

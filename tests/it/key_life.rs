@@ -1,5 +1,5 @@
-//! Keys that change while backups go on: the store secret lost, cut, changed and rotated, the signing
-//! key lost, and a new recovery key for a fleet with a cluster that is gone.
+//! Tests of key changes while backups continue: a lost, truncated, changed or rotated cluster key,
+//! a lost signing key, and a recovery key rotation with an offline cluster.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -39,7 +39,7 @@ async fn findings(agent: &Agent) -> Vec<String> {
     list.unwrap_or_default().iter().map(|finding| text(finding, "kind")).collect()
 }
 
-/// Restores a point with the KEK that is in the agent's directory now, and compares it.
+/// Restores a backup with the agent's current cluster key and checks its content.
 async fn opens_with_the_kek(agent: &Agent, fleet: &Fleet, sequence: u64, expect: &str) {
     let to = fleet.scratch(&format!("{}-{sequence}-{}", agent.cluster, expect.len()));
     let (point, kek) = (format!("{}@{sequence}", agent.cluster), agent.kek());
@@ -70,7 +70,7 @@ async fn uploaded(agent: &Agent, sequence: u64) -> u64 {
 async fn kek_lost_cut_changed_or_rotated_every_point_still_opens_and_a_person_is_told() {
     let fleet = Fleet::start().await;
     let source = source(&fleet, "source");
-    // Bytes whose second upload would show.
+    // Enough data that a second upload would be noticeable.
     let big: Vec<u8> =
         (0..400_000_u32).flat_map(|n| n.wrapping_mul(2_654_435_761).to_le_bytes()).collect();
     std::fs::write(source.join("big"), &big).expect("a file");
@@ -78,7 +78,8 @@ async fn kek_lost_cut_changed_or_rotated_every_point_still_opens_and_a_person_is
     assert_eq!(agent.backup().await, 1);
     let first = std::fs::read_to_string(agent.kek()).expect("a KEK");
 
-    // Gone while the agent runs: a new one, in the next key bundle, although nothing else changed.
+    // If the key is deleted while the agent runs, it creates a new one for the next key bundle,
+    // even with no other change.
     std::fs::remove_file(agent.kek()).expect("removed");
     assert_eq!(agent.backup().await, 2);
     let second = std::fs::read_to_string(agent.kek()).expect("made by the agent");
@@ -87,7 +88,7 @@ async fn kek_lost_cut_changed_or_rotated_every_point_still_opens_and_a_person_is
     opens_with_the_kek(&agent, &fleet, 1, "as it was at first\n").await;
     opens_with_the_kek(&agent, &fleet, 2, "as it was at first\n").await;
 
-    // Changed by a hand.
+    // Replace the key manually.
     let third = kek_text();
     std::fs::write(agent.kek(), &third).expect("written");
     change(&source, "after the hand\n");
@@ -97,7 +98,7 @@ async fn kek_lost_cut_changed_or_rotated_every_point_still_opens_and_a_person_is
     opens_with_the_kek(&agent, &fleet, 1, "as it was at first\n").await;
     opens_with_the_kek(&agent, &fleet, 3, "after the hand\n").await;
 
-    // Cut short: replaced, and what was there is kept.
+    // A truncated key is replaced, and the old file is kept.
     let cut = &third[..third.len() / 2];
     std::fs::write(agent.kek(), cut).expect("written");
     assert_eq!(agent.backup().await, 4);
@@ -106,7 +107,7 @@ async fn kek_lost_cut_changed_or_rotated_every_point_still_opens_and_a_person_is
     assert_eq!(std::fs::read_to_string(aside).expect("kept aside"), cut);
     opens_with_the_kek(&agent, &fleet, 1, "as it was at first\n").await;
 
-    // Rotated by an operator: no data moves, and every point opens with the new one.
+    // A requested rotation uploads no data again, and the new key decrypts every backup.
     let before = std::fs::read_to_string(agent.kek()).expect("a KEK");
     let ordered = agent.cli.json(&["cluster", "rotate-kek", "harbour"]).await;
     assert_eq!((ordered["order"].as_u64(), ordered["done"].as_u64()), (Some(1), Some(0)));
@@ -120,19 +121,19 @@ async fn kek_lost_cut_changed_or_rotated_every_point_still_opens_and_a_person_is
     let status = agent.cli.json(&["key", "status"]).await;
     assert_eq!(status["clusters"][0]["kek_ordered"], Value::Bool(false), "{status}");
 
-    // A new data key at once; what is there is not sent again.
+    // A data key rotation takes effect immediately, without uploading existing data again.
     agent.cli.json(&["cluster", "rotate-dek", "harbour"]).await;
     let sequence = agent.backup().await;
     assert!(uploaded(&agent, sequence).await < 100_000, "no data moved");
     let status = agent.cli.json(&["key", "status"]).await;
     assert_eq!(status["clusters"][0]["dek_ordered"], Value::Bool(false), "{status}");
     opens_with_the_kek(&agent, &fleet, sequence, "after the hand\n").await;
-    // Once ordered, once done.
+    // Each requested rotation runs only once.
     let point = agent.backup().await;
     assert!(uploaded(&agent, point).await == 0, "nothing to do any more");
 
-    // Changed while the agent is down: nobody there knows the one before. A full point, a new lineage;
-    // the recovery key still opens what was.
+    // If the key changes while the agent is down, the previous key is unknown. The agent starts a
+    // new lineage with a full backup. The recovery key still decrypts the older backups.
     agent.kill();
     std::fs::write(agent.kek(), kek_text()).expect("written");
     agent.start().await;
@@ -167,8 +168,8 @@ async fn kek_lost_cut_changed_or_rotated_every_point_still_opens_and_a_person_is
     );
 }
 
-/// Between the bundles of a point and its commit, in a running agent: what counts opens with the KEK that
-/// stands in its place.
+/// If the cluster key changes between a backup's upload and its commit, the new key must decrypt
+/// the committed backup.
 #[tokio::test]
 async fn invariant_b4_a_kek_changed_before_the_commit_of_a_running_agent_opens_the_point() {
     let fleet = Fleet::start().await;
@@ -178,7 +179,7 @@ async fn invariant_b4_a_kek_changed_before_the_commit_of_a_running_agent_opens_t
     agent.kill();
     let between = crate::hostile::between(&fleet, &agent).await;
     agent.start().await;
-    // Too much to be sent together with its commit.
+    // Too large to be sent inline with the commit.
     std::fs::write(source.join("big"), tests::points::noise(100_000, 7)).expect("a file");
     change(&source, "raced\n");
     let (kek, third) = (agent.kek(), kek_text());
@@ -239,7 +240,7 @@ async fn signing_key_lost_is_found_again_or_waits_for_an_operator() {
     let path = agent.directory().join("signing.key");
     let first = std::fs::read_to_string(&path).expect("a key");
 
-    // It is in the key bundle, which the KEK opens.
+    // The signing key is recovered from the key bundle, which the cluster key decrypts.
     agent.kill();
     std::fs::remove_file(&path).expect("removed");
     agent.start().await;
@@ -248,7 +249,7 @@ async fn signing_key_lost_is_found_again_or_waits_for_an_operator() {
     assert_eq!(std::fs::read_to_string(&path).expect("found"), first);
     assert!(findings(&agent).await.contains(&"signing-key-found".to_owned()));
 
-    // Both are lost: the agent makes new ones, and nothing is proved by them.
+    // With both keys lost, the agent creates new ones, and its backups do not count as complete.
     agent.kill();
     std::fs::remove_file(&path).expect("removed");
     let lost_kek = fleet.scratch("found").join("kek.key");
@@ -266,7 +267,7 @@ async fn signing_key_lost_is_found_again_or_waits_for_an_operator() {
             .unwrap_or_else(|| panic!("no proved point in {status}"))
     };
     assert_eq!(proofs(point).await, 2, "the newest good one is from before");
-    // Nobody here pinned the new key, so it is not believed either.
+    // The CLI has not pinned the new signing key, so it rejects the backup too.
     let (name, kek) = (format!("harbour@{point}"), agent.kek());
     let to = fleet.scratch("unapproved");
     let restore = ["restore", "--point", &name, "--to", shown(&to), "--kek", shown(&kek)];
@@ -291,7 +292,8 @@ async fn signing_key_lost_is_found_again_or_waits_for_an_operator() {
     let point = agent.backup().await;
     assert_eq!(proofs(point).await, point, "proved again");
     opens_with_the_kek(&agent, &fleet, point, "approved\n").await;
-    // What the lost key signed comes back, by either key, and is not proven: who found the key can sign, too.
+    // Backups signed with the lost key can be restored with either key, but are unverified, because
+    // anyone who finds that key can sign with it.
     let key = fleet.recovery_files();
     for (option, key) in [("--recovery-key", &key), ("--kek", &lost_kek)] {
         let to = fleet.scratch(&format!("before{option}"));
@@ -328,13 +330,13 @@ async fn key_rotate_renews_living_and_lost_clusters_and_both_keys_work_until_it_
     assert_eq!(gone.backup().await, 1);
     change(&second_source, "the last of it\n");
     assert_eq!(gone.backup().await, 2);
-    // A key bundle of before, which the newest point does not need.
+    // Leave an older key bundle that the newest backup does not need.
     agent.cli.json(&["cluster", "rotate-dek", "harbour"]).await;
     change(&first_source, "under another key\n");
     let before = agent.backup().await;
     gone.kill();
 
-    // Shares of the whole key, to rotate with.
+    // Split the recovery key into shares for the rotation.
     let whole = fleet.recovery_files();
     let (old, new) = (fleet.scratch("old-shares"), fleet.scratch("new-shares"));
     let split = agent
@@ -353,7 +355,7 @@ async fn key_rotate_renews_living_and_lost_clusters_and_both_keys_work_until_it_
     assert_eq!(text(&status, "fingerprint"), fingerprint);
     assert_eq!(status["rotating"], Value::Bool(true));
     assert_eq!(status["owed"].as_array().map(Vec::len), Some(2), "{status}");
-    // Another rotation has to wait, and the old shares are no way to one.
+    // The old shares cannot start another rotation.
     let again = fleet.scratch("again");
     let mut twice = rotate.clone();
     twice[3] = shown(&again);
@@ -361,11 +363,11 @@ async fn key_rotate_renews_living_and_lost_clusters_and_both_keys_work_until_it_
     refused.assert_refused("the old shares", Code::WrongKey, &["the fleet"]);
     assert!(!again.exists() || again.read_dir().expect("a directory").next().is_none());
 
-    // The old key opens what is not renewed.
+    // The old key still decrypts backups that have not been rewrapped.
     let to = fleet.scratch("old-opens");
     drop(restore_with(&gone, &old_shares, "village@2", &to).await.success());
 
-    // The living agent learns of it by itself, and renews what it made before.
+    // The running agent detects the rotation and rewraps its earlier keys.
     let point = agent.backup().await;
     assert!(point > before);
     let new_shares = shares_in(&new);
@@ -384,12 +386,13 @@ async fn key_rotate_renews_living_and_lost_clusters_and_both_keys_work_until_it_
                 .await;
         refused.assert_refused("the old shares", Code::WrongKey, &[]);
     }
-    // And goes on backing up.
+    // It also continues to take backups.
     change(&first_source, "after the rotation\n");
     let next = agent.backup().await;
     opens_with_the_kek(&agent, &fleet, next, "after the rotation\n").await;
 
-    // The lost one is renewed here, from shares of before; the new ones open nothing of it yet.
+    // The offline cluster's keys are rewrapped by the CLI with the old shares. The new shares
+    // cannot decrypt them yet.
     let mut finish = vec!["key", "rotate", "--finish-for", "village"];
     for share in &new_shares {
         finish.extend(["--share", share]);
@@ -411,7 +414,7 @@ async fn key_rotate_renews_living_and_lost_clusters_and_both_keys_work_until_it_
     drop(restore_with(&gone, &new_shares, "village@2", &to).await.success());
     assert_same(&Tree::read(&second_source), &Tree::read(&to));
 
-    // A holder shows a share: the fleet knows of it, and not the share.
+    // A holder attests a share. The fleet records the attestation, but never the share.
     let recovery_pub = new.join("recovery.pub");
     let attested = agent
         .cli

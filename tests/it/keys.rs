@@ -1,4 +1,4 @@
-//! Keys and signatures at the door of the fleet (B4, E1, K3), and that nothing readable or any
+//! Tests of the key, epoch and signature checks on commit (B4, E1, K3), and that no plaintext or
 //! key ever reaches a coordinator (K1).
 
 use std::path::{Path, PathBuf};
@@ -63,7 +63,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     let lease = upload_all(&cluster, &address, &files.all()).await;
     let whole = cluster.changed(&files);
 
-    // B4: without the key bundle, without its wraps, without naming any.
+    // B4: omit the key bundle, its wrapped keys, or any reference to them.
     for kinds in [&["key"][..], &["wraps"], &["key", "wraps"]] {
         let refused = commit(&cluster, &address, &lease, without(&files, &whole, kinds)).await;
         assert_refused(
@@ -78,7 +78,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     let refused = commit(&cluster, &address, &lease, unnamed).await;
     assert_refused("naming no key bundle", refused, Code::KeyBundleIncomplete, &["key bundle"]);
 
-    // B4: with a key bundle that lacks the key that config bundle and manifest are sealed under.
+    // B4: the key bundle lacks the key that encrypts the config bundle and manifest.
     let random = &SystemRandom;
     let other_keys = Keyring::create(0, &cluster.kek, &cluster.signing, SystemClock.now(), random);
     let foreign = cluster.seal_under(&other_keys, &A());
@@ -98,7 +98,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
         &["lacks 1 key"],
     );
 
-    // K3: everything is in order, but a stranger signed.
+    // K3: everything is valid, but signed with an unknown key.
     let stranger = SigningKey::generate(random);
     let strangers = Keyring::create(0, &cluster.kek, &stranger, SystemClock.now(), random);
     let forged = cluster.seal_under(&strangers, &A());
@@ -112,13 +112,13 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
         Code::BadSignature,
         &["not signed by the cluster"],
     );
-    // Only the manifest is the stranger's.
+    // Only the manifest is signed with the unknown key.
     let swapped = PointFiles { manifest: forged.manifest.clone(), ..files.clone() };
     let refused = commit(&cluster, &address, &lease, cluster.changed(&swapped)).await;
     let manifest = forged.manifest.id().to_string();
     assert_refused("a stranger's manifest", refused, Code::BadSignature, &[&manifest[..8]]);
 
-    // K3: sealed for another cluster, under the same keys.
+    // K3: encrypted with the same keys, but for another cluster.
     let mut elsewhere = cluster.identity();
     elsewhere.cluster = proto_types::ClusterId::from_bytes([9; 16]);
     let recovery = fleet.recovery_public();
@@ -129,7 +129,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     let refused = commit(&cluster, &address, &lease, cluster.changed(&moved)).await;
     assert_refused("of another cluster", refused, Code::WrongCluster, &[]);
 
-    // K3: sealed to another recovery key than the fleet's.
+    // K3: encrypted for a recovery key other than the fleet's.
     let recovery = bundle::RecoverySecret::generate(random).public();
     let lost =
         PointFiles::seal(&cluster.keyring, cluster.identity(), cluster.parent(), &A(), &recovery);
@@ -140,7 +140,7 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     assert_refused("sealed to another recovery key", refused, Code::WrongKey, &["recovery key"]);
     assert_eq!(points(&fleet).await, 0);
 
-    // E1: another agent of the cluster became active; whatever the older one does is too late.
+    // E1: once a newer agent is active, all requests from the older one are rejected.
     let old_epoch = cluster.epoch;
     cluster.become_another();
     cluster.open_session(&fleet.address(3)).await.expect("a newer agent");
@@ -152,12 +152,12 @@ async fn invariant_b4_e1_k3_a_commit_lacking_keys_or_late_or_signed_by_a_strange
     assert_refused("an older epoch's upload", refused, Code::StaleEpoch, &["epoch", "stop one"]);
     assert_eq!(points(&fleet).await, 0);
 
-    // The newer one backs up, and only then there is a point.
+    // The newer agent commits the first backup.
     cluster.epoch = new_epoch;
     cluster.backup(&address, &A()).await;
     assert_eq!(points(&fleet).await, 1);
 
-    // K3: a manifest that follows another one than the head does not become the next point.
+    // K3: a manifest whose parent is not the current head is rejected.
     let mut stale = cluster.parent();
     stale.manifest = files.manifest.id();
     let fork = PointFiles::seal(
@@ -192,7 +192,7 @@ async fn invariant_e1_a_commit_that_is_overtaken_while_it_runs_hears_of_the_newe
         let mut other = cluster.party.backup(&fleet.address(3));
         let (late, newer) = tokio::join!(late, other.open_agent_session(newer));
         newer.answer().expect("a newer agent");
-        // Either was first; nothing else is wrong.
+        // Either request may win the race. No other error is allowed.
         if late.is_err() {
             assert_refused("overtaken", late, Code::StaleEpoch, &[]);
             overtaken += 1;
@@ -243,7 +243,7 @@ async fn operations_recovery_key_is_followed_word_by_word() {
     page.run(&variables).await;
     page.finish();
 
-    // What was recovered is what the cluster has.
+    // The recovered keys match the cluster's.
     let recovered = out.join("harbour@1");
     let keys = |file: &Path| keys_in(file).into_iter().map(|(_, key)| key).collect::<Vec<_>>();
     assert_eq!(keys(&recovered.join("kek.key")), keys(&agent.kek()));
@@ -252,7 +252,7 @@ async fn operations_recovery_key_is_followed_word_by_word() {
     fleet.assert_quiet(&[]);
 }
 
-/// All files below a directory, with their bytes.
+/// Reads all files under a directory.
 pub(crate) fn files_below(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     walkdir::WalkDir::new(directory)
         .into_iter()
@@ -260,7 +260,7 @@ pub(crate) fn files_below(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
         .filter(|entry| entry.file_type().is_file())
         .map(|entry| {
             let mut bytes = std::fs::read(entry.path()).unwrap_or_default();
-            // A log file is made at its full length; nothing stands in what was not written yet.
+            // Log files are preallocated, so drop the unwritten zeros.
             while bytes.ends_with(&[0; 4096]) {
                 bytes.truncate(bytes.len() - 4096);
             }
@@ -274,7 +274,7 @@ pub(crate) fn contains(hay: &[u8], needle: &[u8]) -> bool {
     hay.iter().enumerate().any(|(at, byte)| *byte == first && hay[at..].starts_with(needle))
 }
 
-/// The raw keys in a key file: its lines of 64 hexadecimal digits.
+/// Extracts the raw keys from a key file: the lines with 64 hexadecimal digits.
 pub(crate) fn keys_in(file: &Path) -> Vec<(String, Vec<u8>)> {
     let text = std::fs::read_to_string(file).expect("a key file is text");
     text.lines()
@@ -290,13 +290,14 @@ pub(crate) fn keys_in(file: &Path) -> Vec<(String, Vec<u8>)> {
 async fn invariant_k1_no_coordinator_log_or_metric_holds_plaintext_names_contents_or_keys() {
     let fleet = Fleet::start().await;
     let source = fleet.scratch("source");
-    // Words that stand nowhere else. Not compressible away: zstd keeps short literals as they are.
+    // These words occur nowhere else. Compression cannot hide them, because zstd stores short
+    // literals verbatim.
     let words = ["zqnameconfig", "zqcontentplain", "zqnamesecret", "zqcontentsecret", "zqlinkgoal"];
     std::fs::create_dir(source.join("keys")).expect("made");
     std::fs::write(source.join("zqnameconfig.yaml"), "zqcontentplain").expect("made");
     std::fs::write(source.join("keys/zqnamesecret"), "zqcontentsecret").expect("made");
     std::os::unix::fs::symlink("zqlinkgoal", source.join("link")).expect("made");
-    // Something that makes the agent complain: paths may not travel with the complaint.
+    // A FIFO causes a warning, which must not include the path.
     rustix::fs::mkfifoat(rustix::fs::CWD, source.join("zqnamefifo"), 0o600.into()).expect("made");
     let agent = Agent::enrol(&fleet, "harbour", &source, &["keys/**"]).await;
     assert_eq!(agent.backup().await, 1);
@@ -332,7 +333,7 @@ async fn invariant_k1_no_coordinator_log_or_metric_holds_plaintext_names_content
     }
 
     let mut seen = 0;
-    // No log is an exception, not even the agent's own.
+    // This applies to all logs, including the agent's.
     for (name, needle) in &needles {
         assert!(!contains(agent.log().text().as_bytes(), needle), "the agent's log holds {name}");
     }
@@ -346,8 +347,8 @@ async fn invariant_k1_no_coordinator_log_or_metric_holds_plaintext_names_content
         for (path, bytes) in places {
             seen += bytes.len();
             for (name, needle) in &needles {
-                // The config file names the fleet's public keys and nothing secret; it is
-                // searched like all else.
+                // The config file holds only the fleet's public keys, and is searched like every
+                // other file.
                 assert!(
                     !contains(&bytes, needle),
                     "node {node} holds {name} in {}",
@@ -357,7 +358,7 @@ async fn invariant_k1_no_coordinator_log_or_metric_holds_plaintext_names_content
         }
     }
     assert!(seen > 100_000, "the search saw {seen} bytes");
-    // The search itself finds what is there: the key file does hold its key.
+    // Check that the search works by finding the key in its own file.
     let kek = std::fs::read(agent.kek()).expect("read");
     assert!(needles.iter().any(|(_, needle)| contains(&kek, needle)));
     fleet.assert_quiet(&[]);
@@ -381,7 +382,7 @@ async fn invariant_k3_sealed_bytes_are_served_as_they_were_sealed() {
         assert_eq!(verified.id, sealed.id());
     }
     assert_eq!(bundles_of(&point).len(), 4);
-    // The way back of the keys: by KEK and by recovery key.
+    // Both the cluster key and the recovery key decrypt the key bundle.
     let wraps = read_bundle(&viewer, &address, files.wraps.id()).await.expect("read");
     let key_file = read_bundle(&viewer, &address, files.key.id()).await.expect("read");
     for opened in [

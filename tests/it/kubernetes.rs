@@ -1,5 +1,5 @@
-//! Kubernetes as a source, against a real API server and etcd: what is taken, what is no change,
-//! and what an agent is told when it lacks a right.
+//! Tests of the Kubernetes source against a real API server and etcd: which objects are collected,
+//! what counts as a change, and how missing RBAC permissions are reported.
 
 use std::path::{Path, PathBuf};
 
@@ -9,7 +9,7 @@ use tests::{Agent, KubeServer, Shared};
 
 use crate::kubernetes_restore::restore;
 
-/// The table of a source that reads a server by an account.
+/// Returns the config table of a source that reads `server` as `account`.
 pub(crate) fn source(server: &KubeServer, account: &str, more: &str) -> String {
     let kubeconfig = server.kubeconfig(account);
     format!(
@@ -18,12 +18,12 @@ pub(crate) fn source(server: &KubeServer, account: &str, more: &str) -> String {
     )
 }
 
-/// A fleet, a server, and the agent of its cluster.
+/// Starts a fleet, an API server and an agent for that cluster.
 pub(crate) async fn world(test: &str, more: &str) -> Option<(Shared, KubeServer, Agent)> {
     world_with(test, more, &[]).await
 }
 
-/// The same with further flags of the API server.
+/// Starts a fleet, an agent, and an API server with extra flags.
 async fn world_with(test: &str, more: &str, flags: &[&str]) -> Option<(Shared, KubeServer, Agent)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start_with(test, &directory, flags).await?;
@@ -33,7 +33,7 @@ async fn world_with(test: &str, more: &str, flags: &[&str]) -> Option<(Shared, K
     Some((fleet, server, agent))
 }
 
-/// The number of the newest point; 0 before the first.
+/// Returns the newest backup's sequence number, or 0 if there is none.
 pub(crate) async fn newest(agent: &Agent) -> u64 {
     let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
     let points = listed.as_array().or_else(|| listed["points"].as_array()).cloned();
@@ -41,12 +41,12 @@ pub(crate) async fn newest(agent: &Agent) -> u64 {
     points.iter().filter_map(|point| point["sequence"].as_u64()).max().unwrap_or(0)
 }
 
-/// The paths of the newest point's items.
+/// Returns the item paths of the newest backup, each with its secret flag.
 pub(crate) async fn items(agent: &Agent) -> Vec<(String, bool)> {
     items_of(agent, newest(agent).await).await
 }
 
-/// The paths of a point's items, and which are secrets.
+/// Returns the item paths of a backup, each with its secret flag.
 pub(crate) async fn items_of(agent: &Agent, sequence: u64) -> Vec<(String, bool)> {
     let kek = agent.kek();
     let kek = kek.to_str().expect("test paths are UTF-8");
@@ -66,7 +66,7 @@ async fn kubernetes_collects_what_people_write_and_an_unchanged_cluster_is_no_ch
     let map = json!({"metadata": {"name": "app"}, "data": {"greeting": "hello"}});
     server.create("/api/v1/namespaces/shop/configmaps", &map).await;
     for name in ["db", "unseal"] {
-        // Bytes that are no text.
+        // The value is not valid UTF-8.
         let secret = json!({"metadata": {"name": name}, "data": {"password": "//79"}});
         server.create("/api/v1/namespaces/shop/secrets", &secret).await;
     }
@@ -90,12 +90,13 @@ async fn kubernetes_collects_what_people_write_and_an_unchanged_cluster_is_no_ch
         ]
     );
     assert!(items.contains(&("cluster.json".to_owned(), false)));
-    // What the server makes by itself is not there.
+    // Objects that the API server creates are excluded.
     for made in ["ClusterRole/view", "Service/default/kubernetes", "FlowSchema/exempt", "Lease"] {
         assert!(!items.iter().any(|(path, _)| path.contains(made)), "{made}");
     }
 
-    // Only what the server sets moves, and who leads: the point after it has no bytes of its own.
+    // Changes to only server-managed fields and the leader annotation add no bytes to the next
+    // backup.
     let app = "/api/v1/namespaces/shop/configmaps/app";
     let mut touched = server.get(app).await;
     touched["metadata"]["annotations"] = json!({"control-plane.alpha.kubernetes.io/leader": "{}"});
@@ -106,7 +107,7 @@ async fn kubernetes_collects_what_people_write_and_an_unchanged_cluster_is_no_ch
     let second = points.iter().find(|p| p["sequence"] == json!(2)).expect("point 2");
     assert_eq!(second["added_bytes"], json!(0), "{second}");
 
-    // Only of what was asked for there is a status.
+    // Status is kept only for the configured objects.
     let files = server.directory().join("files");
     let _ = agent.restore(&[], &files).await.success();
     let status = |path: &str| {
@@ -116,7 +117,8 @@ async fn kubernetes_collects_what_people_write_and_an_unchanged_cluster_is_no_ch
     assert_eq!(status("core/Namespace/shop")["phase"], "Active");
     assert_eq!(status("core/Namespace/default"), Value::Null);
 
-    // How long a Secret is when it is sealed tells nothing of what is in it; a ConfigMap becomes short.
+    // A Secret's encrypted size reveals nothing about its content, whereas a ConfigMap is
+    // compressed.
     let alike = "YWFh".repeat(20_000);
     let shop = "/api/v1/namespaces/shop";
     let mut added = Vec::new();
@@ -132,7 +134,7 @@ async fn kubernetes_collects_what_people_write_and_an_unchanged_cluster_is_no_ch
     assert!(added[0] < 20_000 && added[1] > 60_000, "{added:?}");
 }
 
-/// Makes or changes an object that says what it is.
+/// Applies an RBAC object or ServiceAccount, deriving its path from its kind.
 pub(crate) async fn apply(server: &KubeServer, object: &Value) {
     let name = object["metadata"]["name"].as_str().expect("a name");
     let namespace = object["metadata"]["namespace"].as_str().unwrap_or_default();
@@ -153,7 +155,7 @@ pub(crate) async fn apply(server: &KubeServer, object: &Value) {
     server.apply(&path, object).await;
 }
 
-/// A service account without any right; the kubeconfig that is its.
+/// Creates a ServiceAccount with no permissions and returns its kubeconfig.
 pub(crate) async fn account(server: &KubeServer, name: &str) -> PathBuf {
     let namespace =
         json!({"apiVersion": "v1", "kind": "Namespace", "metadata": {"name": "strongroom"}});
@@ -166,8 +168,8 @@ pub(crate) async fn account(server: &KubeServer, name: &str) -> PathBuf {
     server.kubeconfig_with(name, token["status"]["token"].as_str().expect("a token"))
 }
 
-/// A service account with exactly the rights that are printed for a source, whose table goes on with
-/// `more`; the source's table, by which that account reads.
+/// Creates a ServiceAccount with exactly the permissions that `agent rbac` prints for a source with
+/// the extra settings in `more`. Returns its kubeconfig and the source's config table.
 pub(crate) async fn account_with_rights(
     server: &KubeServer,
     cli: &Cli,
@@ -196,7 +198,7 @@ pub(crate) async fn account_with_rights(
     for object in printed["objects"].as_array().expect("objects") {
         apply(server, object).await;
     }
-    // The server's authorizer hears of new rights by a watch.
+    // The authorizer learns of new permissions asynchronously, through a watch.
     let client = server.client_with(&kubeconfig).await;
     tests::wait::until("the rights count", async || {
         let request = http::Request::get("/api/v1/namespaces/kube-system").body(Vec::new());
@@ -209,7 +211,8 @@ pub(crate) async fn account_with_rights(
 #[tokio::test]
 async fn kubernetes_printed_rights_are_enough_to_restore() {
     let test = "kubernetes_printed_rights_are_enough_to_restore";
-    // As some distributions have it: who names an owner that waits for it needs a right to that one.
+    // Some distributions enable this plugin. Setting `blockOwnerDeletion` then requires permissions
+    // on the owner.
     let strict = ["--enable-admission-plugins=OwnerReferencesPermissionEnforcement"];
     let Some((_fleet, mut server, agent)) = world_with(test, "", &strict).await else { return };
     server.start_controllers();
@@ -225,7 +228,7 @@ async fn kubernetes_printed_rights_are_enough_to_restore() {
     }
     let secret = json!({"metadata": {"name": "db"}, "data": {"password": "eA=="}});
     server.create(&format!("{shop}/secrets"), &secret).await;
-    // Rights that the account does not have itself.
+    // This Role grants permissions that the restoring account does not have.
     let role = json!({"metadata": {"name": "pods"}, "rules": [
         {"apiGroups": [""], "resources": ["pods/exec"], "verbs": ["create"]}]});
     server.create(&format!("{rights}/roles"), &role).await;
@@ -314,7 +317,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     for object in &objects {
         apply(&server, object).await;
     }
-    // The server's authorizer hears of new rights by a watch.
+    // The authorizer learns of new permissions asynchronously, through a watch.
     tests::wait::until("the rights count", async || {
         let done = agent.try_backup().await;
         (done.exit == 0).then_some(())
@@ -326,7 +329,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     assert!(!listed.to_string().contains("unproved"), "{listed}");
     assert!(items(&agent).await.iter().any(|(path, _)| path == "core/Secret/strongroom/db"));
 
-    // Without one of them.
+    // Remove one permission.
     let role = objects.iter_mut().find(|object| object["kind"] == "ClusterRole").expect("a role");
     let rules = role["rules"].as_array_mut().expect("rules");
     for rule in rules {
@@ -341,7 +344,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     .await;
     assert!(skipped.contains("no permission to list secrets"), "{skipped}");
     assert!(!skipped.contains("configmaps"), "{skipped}");
-    // What cannot be asked for was not deleted: it is as the last point has it.
+    // Objects that cannot be listed are carried over from the last backup, not treated as deleted.
     let holds = async |path: &str| items(&agent).await.iter().any(|(known, _)| known == path);
     assert!(holds("core/Secret/strongroom/db").await);
     let listed =
@@ -350,7 +353,8 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     let status = agent.cli.json(&["status"]).await;
     assert!(status.to_string().contains("source-forbidden"), "{status}");
 
-    // All that the point has is not all that the cluster had; what was chosen is whole.
+    // A full restore of the incomplete backup is reported as partial, but a selection that is
+    // complete succeeds.
     let whole = restore(&agent, &server, &["--on-conflict", "skip"]).await;
     let (code, words) = whole.error();
     assert_eq!((whole.exit, code.as_str()), (6, "PARTIAL"), "{words}");
@@ -358,7 +362,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
     let part = ["--kind", "Secret", "-n", "strongroom", "--on-conflict", "skip"];
     let _ = restore(&agent, &server, &part).await.success();
 
-    // Who is to hear of changes needs one more, and says which.
+    // Watching for changes needs one more permission, which the agent names.
     let before = std::fs::read_to_string(agent.config()).expect("a config");
     std::fs::write(agent.config(), before.replace("on_change = false\n", "")).expect("a file");
     agent.kill();
@@ -368,7 +372,7 @@ async fn kubernetes_printed_rights_are_enough_and_a_missing_one_is_named() {
         skipped.contains("no permission to watch configmaps").then_some(())
     })
     .await;
-    // It may be listed all the same, and is.
+    // A kind that cannot be watched is still listed.
     let mut settings = settings.clone();
     settings["metadata"]["name"] = json!("more-settings");
     server.create("/api/v1/namespaces/strongroom/configmaps", &settings).await;

@@ -1,4 +1,4 @@
-//! Changes of a cluster that become points by themselves, against a real API server and etcd.
+//! Tests that cluster changes trigger backups automatically, against a real API server and etcd.
 
 use std::time::{Duration, Instant};
 
@@ -9,8 +9,8 @@ use tests::{Agent, Fault, KubeProxy, KubeServer, Shared};
 
 use crate::kubernetes::{items, items_of, newest};
 
-/// From a change that the server acknowledged to a point that was seen to hold it: ten seconds, and what other
-/// tests and three programs that look for it take from them.
+/// Maximum time from an acknowledged change until the test sees it in a backup: ten seconds, plus
+/// slack for other tests and for the three CLI calls that check it.
 const EXPOSED_MAX: Duration = Duration::from_secs(30);
 
 async fn holds(agent: &Agent, path: &str) -> bool {
@@ -43,13 +43,13 @@ async fn kubernetes_a_change_is_in_a_point_within_seconds_and_quiet_asks_for_not
     })
     .await;
 
-    // Nobody writes: nothing is listed, and no point is made.
+    // Without writes, the agent lists nothing and takes no backup.
     let (lists, before) = (server.requests("LIST", true).await, newest(&agent).await);
     tokio::time::sleep(Duration::from_secs(6)).await;
     assert_eq!(server.requests("LIST", true).await, lists, "an unchanged cluster was listed");
     assert_eq!(newest(&agent).await, before);
 
-    // A storm makes a handful of points.
+    // A burst of changes produces only a few backups.
     let begun = Instant::now();
     let storm = stream::iter(0..5000).map(|round| {
         let (server, name) = (&server, format!("storm-{}", round % 16));
@@ -69,7 +69,7 @@ async fn kubernetes_a_change_is_in_a_point_within_seconds_and_quiet_asks_for_not
     let made = newest(&agent).await - before;
     assert!(made <= 4 + stormed / 2, "{made} points of 5000 changes in {stormed} s");
 
-    // The server goes away and comes back; a new kind appears meanwhile, and its objects count.
+    // After the server restarts, objects of a newly defined kind are backed up.
     server.kill_server();
     server.start_server().await;
     server.create("/apis/apiextensions.k8s.io/v1/customresourcedefinitions", &definition()).await;
@@ -85,8 +85,8 @@ async fn kubernetes_a_change_is_in_a_point_within_seconds_and_quiet_asks_for_not
     .await;
 }
 
-/// A server that has just started, or just took a definition, does not name all kinds that it is about to
-/// serve: they are no empty ones.
+/// A server that has just started or accepted a CRD may omit kinds from discovery. They must not be
+/// treated as empty.
 #[tokio::test]
 async fn kubernetes_a_kind_that_the_server_does_not_name_yet_is_waited_for() {
     const BOAT: &str = "example.com/Boat/shop/one";
@@ -114,7 +114,7 @@ async fn kubernetes_a_kind_that_the_server_does_not_name_yet_is_waited_for() {
     };
     let fleet = Shared::fleet().await;
 
-    // Who follows the cluster makes no point without it.
+    // A watching agent takes no backup until the kind appears.
     hide(3);
     let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables("")).await;
     until("a point", async || (newest(&agent).await > 0).then_some(())).await;
@@ -122,7 +122,7 @@ async fn kubernetes_a_kind_that_the_server_does_not_name_yet_is_waited_for() {
     assert!(proxy.seen(&["GET /apis"]).len() > 3);
     drop(agent);
 
-    // Who lists it neither; and says so where the kind stays away.
+    // A listing agent also waits, and marks the backup incomplete if the kind never appears.
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let agent =
         Agent::enrol_with(&fleet, "island", &directory, &tables("on_change = false\n")).await;
@@ -139,8 +139,8 @@ async fn kubernetes_a_kind_that_the_server_does_not_name_yet_is_waited_for() {
     assert!(agent.log().text().contains("server does not serve it"));
 }
 
-/// There are kinds that a server lists and lets nobody watch: they are in the points, are not listed all the
-/// time, and do not keep the others from being followed.
+/// Some kinds can be listed but not watched. They are backed up without repeated listing, and do
+/// not prevent watching the others.
 #[tokio::test]
 async fn kubernetes_a_kind_that_nobody_may_watch_is_listed_beside_those_that_are_followed() {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
@@ -171,7 +171,7 @@ async fn kubernetes_a_kind_that_nobody_may_watch_is_listed_beside_those_that_are
     assert_eq!(asked.len(), 1, "{asked:?}");
 }
 
-/// When the cluster was looked at for each of its points, in milliseconds since 1970.
+/// Returns the capture time of each backup in Unix milliseconds.
 async fn taken(agent: &Agent) -> Vec<u64> {
     let listed = agent.cli.json(&["backup", "list", "--cluster", &agent.cluster]).await;
     let points = listed.as_array().or_else(|| listed["points"].as_array()).cloned();
@@ -190,7 +190,7 @@ async fn schedule_of_an_agent_makes_points_by_itself_and_one_for_all_that_were_m
     };
     let fleet = Shared::fleet().await;
     let schedule = "[backups]\nschedule = \"*/5 * * * * *\"\njitter_seconds = 0\n";
-    // Nothing is followed: changes alone make no point.
+    // Watching is disabled, so changes alone trigger no backup.
     let tables = schedule.to_owned() + &crate::kubernetes::source(&server, "admin", "");
     let mut agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
     until("the first points", async || (taken(&agent).await.len() >= 2).then_some(())).await;
@@ -214,14 +214,14 @@ async fn schedule_of_an_agent_makes_points_by_itself_and_one_for_all_that_were_m
         (taken.len() >= before.len() + 3).then_some(taken)
     })
     .await;
-    // One for each time of the schedule that it ran at, and at each of its two starts one at once for all that
-    // it missed, which may come late enough to be beside the next.
+    // Expect one backup per scheduled time while the agent ran, plus one catch-up backup at each of
+    // its two starts. A catch-up may fall in the same period as the next scheduled backup.
     let times: Vec<u64> = after.iter().map(|taken| taken / PERIOD_MS).collect();
     let beside = times.windows(2).filter(|pair| pair[0] == pair[1]).count();
     assert!(times.is_sorted() && beside <= 2, "{after:?}");
 }
 
-/// A definition of a kind.
+/// Returns a CRD for the `Boat` kind.
 pub(crate) fn definition() -> Value {
     json!({
         "metadata": {"name": "boats.example.com"},

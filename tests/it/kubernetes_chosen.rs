@@ -1,4 +1,4 @@
-//! Points and restores of some objects, which lack what others of the cluster bring.
+//! Tests of backups and restores of a subset of objects that depend on objects outside it.
 
 use serde_json::json;
 use tests::wait::until;

@@ -1,5 +1,5 @@
-//! What a cluster took once, it takes again, letter by letter, in an order that it allows; and whoever
-//! took care of it goes on. One API server for all of it, and a namespace for each case.
+//! Tests that restores reproduce objects exactly, in an order that admission allows, and preserve
+//! field ownership. All cases share one API server, each in its own namespace.
 
 use proto_types::Code;
 use serde_json::{Value, json};
@@ -14,7 +14,7 @@ async fn kubernetes_what_a_cluster_took_comes_back_and_whoever_took_care_of_it_g
     let test = "kubernetes_what_a_cluster_took_*";
     let Some((_fleet, mut server, agent)) = world(test, "").await else { return };
     texts_come_back_letter_by_letter(&server, &agent).await;
-    // From now on what nobody owns is collected.
+    // From here on, the garbage collector deletes objects whose owners are missing.
     server.start_controllers();
     what_is_made_anew_comes_back_letter_by_letter(&server, &agent).await;
     what_was_changed_is_made_and_changed(&server, &agent).await;
@@ -32,13 +32,13 @@ async fn namespace(server: &KubeServer, name: &str, labels: Value) -> String {
     format!("/api/v1/namespaces/{name}")
 }
 
-/// Deletes an object, and waits until it is gone.
+/// Deletes an object and waits until it is gone.
 async fn lose(server: &KubeServer, path: &str) {
     server.delete(path).await;
     until("it is gone", async || (!server.has(path).await).then_some(())).await;
 }
 
-/// Changes an object as an editor does.
+/// Updates an object with a read-modify-write, as `kubectl edit` does.
 async fn change(server: &KubeServer, path: &str, change: impl Fn(&mut Value)) -> Value {
     until("nobody else changes it", async || {
         let mut object = server.get(path).await;
@@ -48,7 +48,7 @@ async fn change(server: &KubeServer, path: &str, change: impl Fn(&mut Value)) ->
     .await
 }
 
-/// An object without what is new each time that it is made.
+/// Strips the metadata that changes each time an object is created.
 fn content(mut object: Value) -> Value {
     let metadata = object["metadata"].as_object_mut().expect("metadata");
     for field in ["uid", "resourceVersion", "creationTimestamp", "generation", "managedFields"] {
@@ -59,7 +59,8 @@ fn content(mut object: Value) -> Value {
 
 async fn texts_come_back_letter_by_letter(server: &KubeServer, agent: &Agent) {
     let shop = namespace(server, "shop", json!({})).await;
-    // As a wrong conversion, a terminal and old editors leave them; the server reads an apply as YAML.
+    // Control characters, as left by bad conversions, terminals and old editors. The server parses
+    // an apply as YAML.
     let every: String = (1..=0xffff).filter_map(char::from_u32).collect();
     for (name, text) in
         [("apostrophe", "it\u{92}s closed\n"), ("next-line", "one \u{85} two\n"), ("all", &every)]
@@ -84,7 +85,7 @@ async fn texts_come_back_letter_by_letter(server: &KubeServer, agent: &Agent) {
     }
     let _ = restore(agent, server, &["-n", "shop"]).await.success();
     for (path, mut before) in before {
-        // They were never there.
+        // The referenced owners never existed.
         before["metadata"].as_object_mut().expect("metadata").remove("ownerReferences");
         assert_eq!(content(server.get(&path).await), before, "{path}");
     }
@@ -98,7 +99,7 @@ async fn what_is_made_anew_comes_back_letter_by_letter(server: &KubeServer, agen
     agent.backup().await;
     lose(server, &format!("{maps}/text")).await;
     server.create(&maps, &map("it's")).await;
-    // There is room for what is there, and for nothing more.
+    // The quota allows the existing object and nothing more.
     let quota = json!({"metadata": {"name": "full"}, "spec": {"hard": {"configmaps": "1"}}});
     server.create(&format!("{fixed}/resourcequotas"), &quota).await;
     let quota = format!("{fixed}/resourcequotas/full");
@@ -131,7 +132,7 @@ async fn what_was_changed_is_made_and_changed(server: &KubeServer, agent: &Agent
     debugged["spec"]["ephemeralContainers"] = json!([{"name": "shell", "image": "sh:1"}]);
     let door = format!("{old}/pods/debugged/ephemeralcontainers");
     server.ask("PUT", &door, Some(&debugged)).await.expect("it is debugged");
-    // Younger than what names no class.
+    // These default classes are newer than the objects that specify no class.
     let defaults = [
         (
             format!("{networking}/ingressclasses"),
@@ -149,7 +150,8 @@ async fn what_was_changed_is_made_and_changed(server: &KubeServer, agent: &Agent
     }
     agent.backup().await;
     let paths = [site, format!("{ingresses}/classless"), format!("{old}/pods/debugged")];
-    // The priority of a pod is decided when it is made, and it comes back only before its class.
+    // A pod's priority is set at creation, so it is reproduced only if the pod is restored before
+    // the default class.
     for (paths, classes) in [(&paths[..2], &defaults[..0]), (&paths, &defaults)] {
         let mut before = Vec::new();
         for path in paths {
@@ -172,7 +174,8 @@ async fn what_was_changed_is_made_and_changed(server: &KubeServer, agent: &Agent
     }
 }
 
-/// A class cannot get another value, so people make it anew; then its pods have another priority, too.
+/// A PriorityClass's value is immutable, so users recreate it, and its pods then get the new
+/// priority.
 async fn classes_made_anew_come_back(server: &KubeServer, agent: &Agent) {
     let ranks = namespace(server, "ranks", json!({})).await;
     let classes = "/apis/scheduling.k8s.io/v1/priorityclasses";
@@ -218,7 +221,8 @@ async fn services_keep_addresses_of_a_range_that_comes_back(server: &KubeServer,
     assert_eq!(server.get(&fixed).await["spec"]["clusterIP"], "127.97.0.10");
 }
 
-/// The definition became stricter since, as operators' do, and the server goes on with what is older.
+/// The CRD schema has become stricter, as operators' schemas do, and the server keeps older objects
+/// that violate it.
 async fn what_is_older_than_a_rule_comes_back(server: &KubeServer, agent: &Agent) {
     namespace(server, "sea", json!({})).await;
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -251,7 +255,7 @@ async fn what_is_older_than_a_rule_comes_back(server: &KubeServer, agent: &Agent
     assert!(!before.1.is_empty());
 }
 
-/// Who owns which fields of an object, but since when.
+/// Returns an object's `managedFields` without timestamps.
 fn owners(object: &Value) -> Vec<Value> {
     let mut owners = object["metadata"]["managedFields"].as_array().cloned().unwrap_or_default();
     owners.iter_mut().for_each(|owner| drop(owner.as_object_mut().expect("one").remove("time")));
@@ -275,7 +279,7 @@ async fn fields_belong_to_whom_they_belonged(server: &KubeServer, agent: &Agent)
     apply(web, &deployment).await.expect("applied");
     let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": {"name": "web"}, "spec": {"replicas": 3}});
     server.apply(&format!("{web}/scale"), &scale).await;
-    // As `kubectl apply` does without `--server-side`, and somebody else after it.
+    // Create an object as client-side `kubectl apply` does, then edit it as another manager.
     let mut known = map("known", json!({"colour": "blue"}));
     known["metadata"]["annotations"] =
         json!({"kubectl.kubernetes.io/last-applied-configuration": "{}"});
@@ -294,7 +298,7 @@ async fn fields_belong_to_whom_they_belonged(server: &KubeServer, agent: &Agent)
     }
     let _ = restore(agent, server, &["-n", "owned"]).await.success();
     assert_eq!([owners(&server.get(web).await), owners(&server.get(&known).await)], before);
-    // What is no longer wanted goes, and what is wanted otherwise changes.
+    // The original manager can still remove and change its fields without conflicts.
     let check = async || {
         let after =
             apply(&site, &map("site", json!({"colour": "blue"}))).await.expect("no conflict");
@@ -307,7 +311,7 @@ async fn fields_belong_to_whom_they_belonged(server: &KubeServer, agent: &Agent)
     let made = format!("{owned}/configmaps/made");
     apply(&made, &map("made", json!({"colour": "red"}))).await.expect("it is nobody's");
 
-    // The same where it was there and was changed.
+    // The same holds after an existing object is overwritten.
     let _ = restore(agent, server, &["-n", "owned", "--on-conflict", "overwrite"]).await.success();
     assert_eq!(server.get(&site).await["data"], json!({"colour": "blue", "old": "1"}));
     check().await;
@@ -322,7 +326,7 @@ async fn guards_wait_for_what_they_would_refuse(server: &KubeServer, agent: &Age
     let pod = json!({"metadata": {"name": "older"}, "spec": {"containers":
         [{"name": "a", "image": "a:1", "securityContext": {"privileged": true}}]}});
     server.create(&format!("{quay}/pods"), &pod).await;
-    // All of these are younger than what they would refuse or change.
+    // These policies are all newer than the objects that they would reject or mutate.
     let admission = "/apis/admissionregistration.k8s.io/v1";
     let policy = json!({"metadata": {"name": "owner-label"}, "spec": {"matchConstraints": {"resourceRules":
             [{"apiGroups": [""], "apiVersions": ["v1"], "operations": ["CREATE"], "resources": ["configmaps"]}]},
@@ -352,7 +356,7 @@ async fn guards_wait_for_what_they_would_refuse(server: &KubeServer, agent: &Age
         (!server.has(&format!("{quay}/pods/older")).await).then_some(())
     })
     .await;
-    // In parts: what this one leaves out comes with the next.
+    // Restore in parts. The next restore covers the objects that this one excludes.
     let part = ["--exclude", "core/*/quay/**", "--exclude", "core/Namespace/quay"];
     let done = restore(agent, server, &part).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
@@ -374,7 +378,7 @@ async fn guards_wait_for_what_they_would_refuse(server: &KubeServer, agent: &Age
         .await;
     until("the namespace is gone", async || (!server.has(&quay).await).then_some(())).await;
 
-    // The most urgent first: what is made for it does not refuse what comes later.
+    // Restore the most urgent objects first. Their namespace must not reject those restored later.
     let urgent = ["-n", "quay", "--kind", "ConfigMap"];
     let report = restore(agent, server, &urgent).await.success().json();
     let words = note(&report, "core/Namespace/quay");
@@ -387,7 +391,7 @@ async fn guards_wait_for_what_they_would_refuse(server: &KubeServer, agent: &Age
     let done = restore(agent, server, &["-n", "quay", "--kind", "Namespace"]).await;
     assert_eq!(done.error().0, "NOT_EQUAL", "{}", done.stderr);
 
-    // Refused once by something else: the rules for pods wait, too.
+    // If a webhook rejects the pod once, the policies for pods are postponed too.
     let proxy = KubeProxy::start(server).await;
     let refused = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": "admission webhook \"w\" denied the request: not now", "reason": "Forbidden", "code": 403});
@@ -441,14 +445,15 @@ async fn a_copy_names_its_own_namespace(server: &KubeServer, agent: &Agent) {
         words.contains("permissions from rbac.authorization.k8s.io/ClusterRoleBinding/robots"),
         "{words}"
     );
-    // Of all there is, only what is in it moves, as long as it is there itself.
+    // In a full restore, only namespaced objects are mapped while the original namespace still
+    // exists.
     let binding = "rbac.authorization.k8s.io/ClusterRoleBinding/robots";
     let all = ["--map-namespace", "first=second", "--on-conflict", "overwrite"];
     let report = restore(agent, server, &all).await.success().json();
     assert_eq!(outcome(&report, binding), "unchanged");
     let words = note(&report, binding);
     assert!(words.contains("namespace first, not to second"), "{words}");
-    // A slip would restore over the first one.
+    // A typo in the mapping would otherwise overwrite the original namespace.
     let slip = ["-n", "first", "--map-namespace", "frist=second", "--on-conflict", "overwrite"];
     let refused = restore(agent, server, &slip).await;
     refused.assert_refused("a slip", Code::InvalidArgument, &["the namespace frist"]);

@@ -1,5 +1,5 @@
-//! Controllers that an agent watches over, against a real API server; what a kubelet and the
-//! controller manager would write into their status, the test writes.
+//! Tests of controller monitoring and automatic restore against a real API server. The tests write
+//! the status that a kubelet and the controller manager would.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,7 +15,8 @@ const MAPS: &str = "/api/v1/namespaces/nv/configmaps";
 const SECRETS: &str = "/api/v1/namespaces/nv/secrets";
 const LEASES: &str = "/apis/coordination.k8s.io/v1/namespaces/default/leases";
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/nv/deployments/controller";
-/// Stopped counts after 15 s, a dead agent's Lease after 15 s, and two cores may be busy.
+/// Allows 15 s to detect a stopped controller and 15 s for a dead agent's Lease to expire, plus
+/// slack for two busy cores.
 const DEADLINE: Duration = Duration::from_secs(90);
 
 async fn set_ready(server: &KubeServer, ready: u64) {
@@ -25,7 +26,7 @@ async fn set_ready(server: &KubeServer, ready: u64) {
     server.apply(&format!("{DEPLOYMENT}/status"), &status).await;
 }
 
-/// The findings of the cluster, by kind.
+/// Returns the kind and message of each of the cluster's findings.
 async fn findings(agent: &Agent) -> Vec<(String, String)> {
     let listed = agent.findings().await;
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
@@ -66,7 +67,7 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
          objects = [\"core/ConfigMap/nv/rule-*\", \"core/Secret/nv/store\"]\n\
          defaults = [\"core/Secret/nv/store\"]\ninit_config = \"core/ConfigMap/nv/init\"\n\
          key_secret = \"core/Secret/nv/store\"\nauto_restore = \"on_empty\"\n";
-    // With the rights that are printed for it, and no other.
+    // Use exactly the permissions that `agent rbac` prints.
     let cli = fleet.admin_cli();
     let (_, tables) = account_with_rights(&server, &cli, "guardian", controllers, &[]).await;
     let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
@@ -82,7 +83,7 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
         assert!(!well.contains(&kind.as_str()), "{kind}");
     });
 
-    // Advice needs no point: only a committed one holds what is lost next.
+    // These findings do not need a backup, so wait for one before deleting anything.
     until_in(DEADLINE, "a point holds what the controller has", async || {
         let is_kept = newest(&agent).await > 0;
         (is_kept && items(&agent).await.iter().any(|(path, _)| path.ends_with("rule-3")))
@@ -90,7 +91,7 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
     })
     .await;
 
-    // All fall, and what they had is gone; a fresh installation makes a Secret of its own.
+    // All replicas fail and their data is lost. A fresh installation creates its own Secret.
     set_ready(&server, 0).await;
     for number in 1..=3 {
         server.delete(&format!("{MAPS}/rule-{number}")).await;
@@ -102,7 +103,7 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
     .await;
     assert!(found(&agent, "controller-restored").await.is_none());
 
-    // It is back; another agent is at it, and says so each second.
+    // The controller returns while another agent holds the Lease and renews it every second.
     let lease = |turn: u32| {
         json!({"apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
             "metadata": {"name": "strongroom-restore"},
@@ -117,7 +118,7 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
         assert!(!server.has(&format!("{MAPS}/rule-1")).await, "restored beside another agent");
     }
     assert!(found(&agent, "controller-stopped").await.is_none());
-    // That one is silent from now on.
+    // The other agent now stops renewing.
     let told = until_in(DEADLINE, "the objects are back, and that is told", async || {
         found(&agent, "controller-restored").await
     })
@@ -131,7 +132,8 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
     let lease = server.get(&path).await;
     assert!(lease["spec"]["holderIdentity"].as_str().unwrap_or_default().is_empty(), "{lease}");
 
-    // What was there before is in the point that the finding names, and nothing was restored twice.
+    // The backup named in the finding has the state from before the restore, and the restore ran
+    // only once.
     let safety = told.rsplit(' ').next().expect("a number").to_owned();
     let held = agent.cli.json(&["backup", "holds"]).await;
     let point = format!("{}@{safety}", agent.cluster);
@@ -158,7 +160,8 @@ async fn invariant_e1_a_controller_that_comes_back_empty_is_restored_once_under_
     .await;
 }
 
-/// What a Deployment or StatefulSet has in common here: two containers would change nothing.
+/// Builds the fields common to a Deployment and a StatefulSet, with extra pod spec fields from
+/// `pod`.
 fn workload(name: &str, replicas: u64, pod: &Value) -> Value {
     let mut spec = json!({"containers": [{"name": "nv", "image": "nv:1"}]});
     let more = pod.as_object().cloned().unwrap_or_default();
@@ -168,7 +171,7 @@ fn workload(name: &str, replicas: u64, pod: &Value) -> Value {
             {"metadata": {"labels": {"app": name}}, "spec": spec}}})
 }
 
-/// A server with the namespace `nv` and the Deployment `controller`, which is ready.
+/// Starts an API server with the namespace `nv` and a ready Deployment named `controller`.
 async fn nv(test: &str) -> Option<(Shared, KubeServer, KubeProxy, std::path::PathBuf)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start(test, &directory).await?;
@@ -188,7 +191,7 @@ fn source(proxy: &KubeProxy, controllers: &str) -> String {
     )
 }
 
-/// A finding of one controller.
+/// Returns whether the controller has a finding of this kind.
 async fn has_finding(agent: &Agent, kind: &str, controller: &str) -> bool {
     let listed = agent.findings().await;
     let subject = format!("kubernetes/{controller}");
@@ -200,7 +203,7 @@ async fn has_finding(agent: &Agent, kind: &str, controller: &str) -> bool {
 async fn kubernetes_controllers_that_would_not_survive_are_told_and_maintenance_is_not() {
     let test = "kubernetes_controllers_that_would_not_*";
     let Some((fleet, server, proxy, directory)) = nv(test).await else { return };
-    // Well kept apart and with a volume, but for two things: two replicas, and both on one node.
+    // This workload has a spread constraint and a volume, but only two replicas, both on one node.
     let apart = json!({"topologySpreadConstraints": [{"maxSkew": 1, "whenUnsatisfiable":
         "ScheduleAnyway", "topologyKey": "kubernetes.io/hostname"}]});
     let mut store = workload("store", 2, &apart);
@@ -252,7 +255,7 @@ async fn kubernetes_controllers_that_would_not_survive_are_told_and_maintenance_
         assert!(!has_finding(&agent, kind, "store").await, "{kind}");
     }
 
-    // One is scaled to zero by somebody, the other falls a moment later.
+    // One workload is scaled to zero on purpose, and the other fails just afterward.
     set_store(0, 0).await;
     set_ready(&server, 0).await;
     until_in(DEADLINE, "that it fell is told", async || {
@@ -268,7 +271,7 @@ const GUARD: &str = "[[sources.controllers]]\nname = \"guard\"\n\
      objects = [\"core/ConfigMap/nv/rule-*\", \"core/ServiceAccount/nv/robot\"]\n";
 const ACCOUNTS: &str = "/api/v1/namespaces/nv/serviceaccounts";
 
-/// What [`GUARD`] watches over is in a point, and then gone while the controller is down.
+/// Backs up the objects that [`GUARD`] monitors, then deletes them while the controller is down.
 async fn lose_everything(server: &KubeServer, agent: &Agent) {
     server.create(MAPS, &json!({"metadata": {"name": "rule-1"}, "data": {"deny": "all"}})).await;
     server.create(ACCOUNTS, &json!({"metadata": {"name": "robot"}})).await;
@@ -296,7 +299,7 @@ async fn kubernetes_a_restore_by_itself_that_fails_is_told_and_tried_again() {
     let agent =
         Agent::enrol_with(&fleet, fleet.cluster(), &directory, &source(&proxy, GUARD)).await;
     lose_everything(&server, &agent).await;
-    // Or a policy would take it away in favour of the points that follow.
+    // Without the hold, retention could prune this backup in favor of later ones.
     until_in(DEADLINE, "the point that has it all is held", async || {
         let holds = agent.cli.json(&["backup", "holds"]).await.to_string();
         holds.contains(&format!("\"{}@", agent.cluster)).then_some(())
@@ -312,7 +315,7 @@ async fn kubernetes_a_restore_by_itself_that_fails_is_told_and_tried_again() {
     })
     .await;
     assert!(words.contains("PARTIAL") && !words.contains("rule-1"), "{words}");
-    // All but what was refused is there meanwhile.
+    // Everything except the rejected object has been restored.
     assert!(server.has(&format!("{ACCOUNTS}/robot")).await);
     until_in(DEADLINE, "the rest is back", async || found(&agent, "controller-restored").await)
         .await;
@@ -337,19 +340,20 @@ async fn invariant_e1_an_agent_that_is_overtaken_in_a_restore_begins_no_further_
         (!proxy.seen(&["POST", "/configmaps?"]).is_empty()).then_some(())
     })
     .await;
-    // Somebody installs it anew elsewhere, and that one is the cluster's agent now. It restores nothing.
+    // A new installation elsewhere takes over as the cluster's agent. It has automatic restore
+    // disabled.
     let mut newer = agent.twin(|config| config.replace("\"on_empty\"", "\"never\""));
     newer.start().await;
     newer.backup().await;
     go_on.notify_one();
     until_in(DEADLINE, "the older one ends", async || agent.ended()).await;
-    // What was under way was done; accounts come in a phase after it.
+    // The phase in progress finished, but the later phase for ServiceAccounts never started.
     assert!(server.has(&format!("{MAPS}/rule-1")).await);
     assert!(!server.has(&format!("{ACCOUNTS}/robot")).await, "{}", agent.log().tail());
     assert!(proxy.seen(&["POST", "/serviceaccounts?"]).is_empty());
 }
 
-/// Where no backup came about for longer than is allowed, somebody hears of it, from any agent.
+/// Any agent raises a finding when its last backup is older than the configured limit.
 #[tokio::test]
 async fn kubernetes_points_too_old_are_told_by_an_agent_and_taken_back() {
     if let Err(why) = tests::skip::faketime() {
@@ -376,7 +380,8 @@ async fn kubernetes_points_too_old_are_told_by_an_agent_and_taken_back() {
     }
 }
 
-/// Ends the agent once its newest point lacks the objects, and leaves of its directory what a pod gets from elsewhere.
+/// Kills the agent once its newest backup lacks the objects, and deletes all of its state except
+/// the config and keys, which a pod gets from elsewhere.
 async fn lose_the_volume(agent: &mut Agent) {
     until("the newest point lacks them", async || {
         let is_one =
@@ -409,7 +414,7 @@ async fn kubernetes_an_agent_on_an_empty_volume_restores_what_fell_and_not_what_
     assert_eq!(server.get(&format!("{MAPS}/rule-1")).await["data"]["deny"], "all");
     assert!(server.has(&format!("{ACCOUNTS}/robot")).await);
 
-    // Somebody takes them away while it runs.
+    // Delete the objects deliberately while the controller is running.
     until_in(DEADLINE, "all is well", async || {
         let is_kept = items(&agent).await.iter().any(|(path, _)| path.ends_with("robot"));
         let kinds = findings(&agent).await;
@@ -426,7 +431,7 @@ async fn kubernetes_an_agent_on_an_empty_volume_restores_what_fell_and_not_what_
     })
     .await;
     assert!(told.contains("but not in newer backups"), "{told}");
-    // There is no point that it would restore from.
+    // The agent has no backup selected for an automatic restore.
     let notes = agent.directory().join("controllers.json");
     let noted = until("it takes notes", async || {
         let notes: Value = serde_json::from_slice(&std::fs::read(&notes).ok()?).ok()?;

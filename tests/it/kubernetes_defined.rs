@@ -1,4 +1,5 @@
-//! Objects of kinds whose definitions changed, or have versions that differ. Against a real API server and etcd.
+//! Tests of custom resources whose CRDs changed or have differing versions, against a real API
+//! server and etcd.
 
 use proto_types::Code;
 use serde_json::{Value, json};
@@ -10,7 +11,7 @@ use crate::kubernetes_restore::{note, outcome, restore};
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// A definition of `KINDs.port.example` with these versions.
+/// Builds a CRD for `kind` in the `port.example` group with these versions.
 fn definition(kind: &str, versions: &Value) -> Value {
     let singular = kind.to_lowercase();
     let plural = format!("{singular}s");
@@ -46,7 +47,7 @@ async fn kubernetes_what_a_server_adds_by_a_new_default_is_no_difference() {
     }
     assert_eq!(agent.backup().await, 1);
 
-    // An operator's next version.
+    // An operator upgrade adds defaults to the schema.
     let path = format!("{DEFINITIONS}/ships.port.example");
     let by_default = |value: &str| json!({"type": "string", "default": value});
     let mut newer = server.get(&path).await;
@@ -79,7 +80,7 @@ async fn kubernetes_what_a_server_adds_by_a_new_default_is_no_difference() {
     assert_eq!(outcome(&report, "port.example/Ship/shop/changed"), "overwritten");
     assert_eq!(server.get(&ship("changed")).await["spec"]["rig"], "sloop");
 
-    // With its definition as it was, nothing is left of the defaults.
+    // Once the original CRD is restored, no defaulted values remain.
     let all = ["--on-conflict", "overwrite"];
     let _ = restore(&agent, &server, &all).await.success();
     for name in ["untouched", "changed", "lost"] {
@@ -100,7 +101,8 @@ async fn kubernetes_status_survives_where_versions_differ_in_their_doors() {
     };
     let kept = json!({"phase": "AtSea"});
     let mut paths = Vec::new();
-    // In the version without a door whoever makes an object says its status, whichever one is stored.
+    // In a version without the status subresource, status can be set on create, whichever version
+    // is stored.
     for (kind, versions, written) in [
         ("Crane", json!([version("v1", true, true), version("v1beta1", false, false)]), "v1beta1"),
         ("Quay", json!([version("v1", false, true), version("v1beta1", true, false)]), "v1beta1"),
@@ -124,7 +126,7 @@ async fn kubernetes_status_survives_where_versions_differ_in_their_doors() {
         assert_eq!(outcome(&report, &format!("port.example/{kind}/shop/one")), "created");
         assert_eq!(server.get(path).await["status"], kept, "{path}");
     }
-    // A copy, too, and one that comes with its definition.
+    // Status also survives in a copy that is restored together with its CRD.
     for definition in ["cranes", "quays", "berths"] {
         server.delete(&format!("{DEFINITIONS}/{definition}.port.example")).await;
     }

@@ -1,5 +1,5 @@
-//! What people were deleting when a point was made, and what a restore itself deleted before it was cut off.
-//! Against a real API server and etcd.
+//! Tests for objects that were terminating at backup time, and for objects that an interrupted
+//! restore deleted. They run against a real API server and etcd.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use crate::kubernetes_restore::{arguments_by, note, outcome, restore};
 const SHOP: &str = "/api/v1/namespaces/shop";
 const WORKLOADS: &str = "/apis/apps/v1/namespaces/shop";
 
-/// Lets the deletion of an object come to its end.
+/// Removes an object's finalizers so that its deletion completes.
 async fn let_go(server: &KubeServer, path: &str) {
     let mut object = server.get(path).await;
     object["metadata"]["finalizers"] = json!([]);
@@ -37,19 +37,19 @@ async fn kubernetes_what_was_being_deleted_stays_deleted_until_it_is_asked_for()
         server.delete(&format!("{all}/held")).await;
         held.push(format!("{all}/held"));
     }
-    // What it owns goes when it has gone.
+    // A dependent that would be garbage collected with its owner.
     let owner = server.get(&held[0]).await["metadata"]["uid"].clone();
     let mut owned = object("owned", json!([]));
     owned["metadata"]["ownerReferences"] =
         json!([{"apiVersion": "v1", "kind": "ConfigMap", "name": "held", "uid": owner}]);
     server.create(&format!("{SHOP}/secrets"), &owned).await;
-    // Nobody empties it here: it is as in the first moment of its deletion.
+    // No controller empties the namespace here, so it stays as it was when its deletion began.
     let gone = "/api/v1/namespaces/gone";
     server.create(&format!("{gone}/configmaps"), &object("within", json!([]))).await;
     server.delete(gone).await;
     assert_eq!(agent.backup().await, 1);
 
-    // The same cluster, where all of that still goes on: there is nothing to do.
+    // While those deletions are still in progress, the restore has nothing to do.
     let report = restore(&agent, &server, &[]).await.success().json();
     assert_eq!(outcome(&report, "core/Namespace/gone"), "skipped");
     assert_eq!((&report["totals"]["refused"], &report["totals"]["create"]), (&json!(0), &json!(0)));
@@ -81,7 +81,7 @@ async fn kubernetes_what_was_being_deleted_stays_deleted_until_it_is_asked_for()
         assert!(words.contains(why) && words.contains("--include"), "{path}: {words}");
     }
     assert!(!server.has(&held[0]).await && !server.has(gone).await);
-    // Nothing of it is wanted: that is no success.
+    // A selection with only terminating objects is an error.
     for chosen in [&["-n", "gone"][..], &["-n", "shop", "--kind", "secret/held"]] {
         let refused = restore(&agent, &server, chosen).await;
         let (code, message) = refused.error();
@@ -89,7 +89,7 @@ async fn kubernetes_what_was_being_deleted_stays_deleted_until_it_is_asked_for()
         assert!(message.contains("being deleted at the time"), "{message}");
     }
 
-    // Asked for, it comes back.
+    // Explicitly included objects are restored.
     let chosen = ["--include", "core/*/shop/held", "--include", "core/ConfigMap/gone/within"];
     let report = restore(&agent, &server, &chosen).await.success().json();
     let words = note(&report, "core/ConfigMap/shop/held");
@@ -118,7 +118,8 @@ async fn kubernetes_a_restore_that_was_cut_off_while_it_made_something_anew_is_e
     let web = format!("{deployments}/web");
     server.create(&deployments, &workload("web", "web")).await;
     assert_eq!(agent.backup().await, 1);
-    // Each time somebody makes it anew with another selector, and it has what a controller gives it, and a Secret.
+    // In each round, recreate the Deployment with a different selector, and give it a ReplicaSet
+    // and a Secret.
     for (cut, parts) in [
         ("before its pods go", ["DELETE", "/replicasets/web-2"]),
         ("before it is made", ["POST", "/deployments?&fieldManager"]),
@@ -155,7 +156,7 @@ async fn kubernetes_a_restore_that_was_cut_off_while_it_made_something_anew_is_e
         assert_eq!((&owners[0]["uid"], &owners[1]), (&uid().await, &Value::Null), "{cut}");
         server.delete(&precious).await;
     }
-    // Nothing of that is left behind, nor in a point.
+    // The restore leaves no Leases behind.
     let notes = server.get("/apis/coordination.k8s.io/v1/namespaces/shop/leases").await;
     assert_eq!(notes["items"], json!([]));
 }

@@ -1,4 +1,5 @@
-//! Volumes that people changed since a point was made, and those that a pod has for itself.
+//! Tests for PersistentVolumes that changed since the backup, and for ephemeral volumes that a pod
+//! owns.
 
 use serde_json::{Value, json};
 use tests::KubeServer;
@@ -49,7 +50,7 @@ async fn kubernetes_a_bound_volume_keeps_its_size_and_its_data() {
     are_bound(&server, "disk", "data").await;
     assert_eq!(agent.backup().await, 1);
 
-    // Grown, kept from being deleted, and labelled.
+    // Expand the volume, set it to `Retain`, and add labels.
     let (disk, data) = (format!("{VOLUMES}/disk"), format!("{CLAIMS}/data"));
     let labels = json!({"new": "1"});
     let grown = json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim",
@@ -73,7 +74,7 @@ async fn kubernetes_a_bound_volume_keeps_its_size_and_its_data() {
     assert_eq!(spec["persistentVolumeReclaimPolicy"], "Retain");
     let requested = server.get(&data).await["spec"]["resources"]["requests"]["storage"].clone();
     assert_eq!(requested, "4Gi");
-    // Nothing is left to do.
+    // A second restore has nothing to do.
     let report = restore(&agent, &server, &[]).await.success().json();
     assert_eq!(outcome(&report, "core/PersistentVolume/disk"), "unchanged");
 }
@@ -83,7 +84,7 @@ async fn kubernetes_the_volume_of_a_claim_that_is_left_out_is_not_made() {
     let test = "kubernetes_the_volume_of_a_claim_*";
     let Some((_fleet, mut server, agent)) = world(test, "").await else { return };
     prepare(&mut server).await;
-    // A workload's pod, which no point has.
+    // A pod owned by a workload, which is never backed up.
     let labels = json!({"app": "e"});
     let containers = json!([{"name": "c", "image": "i"}]);
     let template = json!({"metadata": {"labels": labels}, "spec": {"containers": containers}});
@@ -110,7 +111,7 @@ async fn kubernetes_the_volume_of_a_claim_that_is_left_out_is_not_made() {
         until("it is gone", async || (!server.has(path).await).then_some(())).await;
     }
 
-    // Nothing else was asked for, and nothing came back: that is no success.
+    // It is an error if every selected object is skipped.
     let refused = restore(&agent, &server, &["--kind", "PersistentVolume"]).await;
     let (code, message) = refused.error();
     assert_eq!((refused.exit, &*code), (5, "NOTHING_MATCHES"), "{message}");
@@ -123,7 +124,7 @@ async fn kubernetes_the_volume_of_a_claim_that_is_left_out_is_not_made() {
             assert!(words.contains("its PVC is skipped"), "{words}");
         }
     }
-    // Who asks for it gets it.
+    // An explicitly included volume is restored.
     let name = "core/PersistentVolume/scratch";
     let report = restore(&agent, &server, &["--include", name]).await.success().json();
     assert_eq!(outcome(&report, name), "created");

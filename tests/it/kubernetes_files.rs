@@ -1,4 +1,5 @@
-//! A point with files and objects, back by one command: each part to its target.
+//! Tests that one command restores a backup with both files and Kubernetes objects, each to its own
+//! target.
 
 use std::path::Path;
 
@@ -33,7 +34,7 @@ async fn kubernetes_objects_and_files_come_back_by_one_command() {
     server.create("/api/v1/namespaces/shop/configmaps", &map).await;
     assert_eq!(agent.backup().await, 1);
 
-    // Something else in the cluster keeps the directory from being touched, too.
+    // A conflict in the cluster also prevents any write to the directory.
     let changed = json!({"apiVersion": "v1", "kind": "ConfigMap", "metadata": {"name": "app"},
         "data": {"greeting": "changed"}});
     server.apply(MAP, &changed).await;
@@ -60,7 +61,7 @@ async fn kubernetes_objects_and_files_come_back_by_one_command() {
     let done = both(&agent, &server, &out, &["--on-conflict", "overwrite"]).await;
     let report = done.success().json();
     assert_eq!(report["changed"], true);
-    // The only source of files has no directory of its name.
+    // A single file source is restored without a subdirectory for its name.
     assert_eq!(std::fs::read(out.join("pki/ca.key")).expect("restored"), b"a key");
     assert_eq!(std::fs::read_dir(&out).expect("listed").count(), 1, "objects are in the cluster");
     assert_eq!(server.get(MAP).await["data"]["greeting"], "hello");

@@ -1,4 +1,4 @@
-//! Who has to be asked before an object goes, which may have changed since a point was made.
+//! Tests of restoring objects whose finalizers changed since the backup.
 
 use serde_json::{Value, json};
 
@@ -12,10 +12,10 @@ async fn kubernetes_overwritten_objects_keep_the_finalizers_that_they_have() {
     let maps = "/api/v1/namespaces/default/configmaps";
     let [gone, since] = ["example.com/detach", "example.com/delete-the-bucket"];
     let cases = [
-        // Put on since.
+        // A finalizer was added after the backup.
         ("put-on", json!([]), json!([since])),
         ("another", json!([gone]), json!([gone, since])),
-        // Its controller was asked, and is not there any more.
+        // A finalizer was removed, and its controller no longer exists.
         ("taken-off", json!([gone]), json!([])),
     ];
     for (name, before, _) in &cases {

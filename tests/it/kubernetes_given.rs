@@ -1,5 +1,5 @@
-//! What a cluster has by itself and people changed, and what only they wrote of kinds that it keeps: all of it is in
-//! a point and comes back. Against a real API server and etcd.
+//! Tests that modified built-in objects, and user-created objects of kinds that the cluster
+//! normally manages, are backed up and restored. They run against a real API server and etcd.
 
 use std::path::Path;
 
@@ -14,8 +14,8 @@ const SLICES: &str = "/apis/discovery.k8s.io/v1/namespaces/shop/endpointslices";
 const SHOP: &str = "/api/v1/namespaces/shop";
 const PORT: &str = "/apis/port.example/v1/namespaces/shop";
 
-/// Kinds without a door of their own for the status, one of which cannot be made without it, and one that is stored in
-/// an older version than the server prefers, which has more fields.
+/// Creates CRDs without a status subresource. One requires a status, and one is stored in an older
+/// version that has more fields than the preferred one.
 async fn define(server: &KubeServer) {
     let any = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
     let strict = json!({"type": "object", "required": ["status"],
@@ -53,7 +53,7 @@ async fn kubernetes_what_a_cluster_would_not_make_again_is_kept_and_comes_back()
         return;
     };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
-    // Rights as manifests of add-ons have them, and a group that is let in by the built-in binding.
+    // Add RBAC objects as add-on manifests define them, and add a group to a built-in binding.
     let marked = json!({"rbac.authorization.kubernetes.io/autoupdate": "true"});
     let role = json!({"metadata": {"name": "harbour-lights", "annotations": marked},
         "rules": [{"apiGroups": [""], "resources": ["services"], "verbs": ["list"]}]});
@@ -78,7 +78,8 @@ async fn kubernetes_what_a_cluster_would_not_make_again_is_kept_and_comes_back()
             "metadata": {"name": "kubernetes", "labels": {"scrape": value}}})
     };
     server.apply(servers, &label("yes")).await;
-    // Where two Services lead that select no Pods, one of which did once, and one that does.
+    // Add endpoints for two Services without a selector, one of which used to have one, and for a
+    // Service with a selector.
     let services = format!("{SHOP}/services");
     for (name, selector) in
         [("old", json!(null)), ("older", json!(null)), ("web", json!({"a": "b"}))]
@@ -130,7 +131,7 @@ async fn kubernetes_what_a_cluster_would_not_make_again_is_kept_and_comes_back()
         assert!(of(made).is_empty(), "{kept:?}");
     }
 
-    // Taken away, or changed by others.
+    // Delete or modify the objects.
     let role = format!("{RIGHTS}/clusterroles/harbour-lights");
     let gone = [
         role.clone(),
@@ -167,14 +168,15 @@ async fn kubernetes_what_a_cluster_would_not_make_again_is_kept_and_comes_back()
     assert_eq!(status("cranes/one").await, crane()["status"]);
     assert_eq!(status("berths/north").await, json!({"ship": "Aurora"}));
 
-    // What a chosen object names in the whole cluster comes with it, where it is gone.
+    // A missing cluster-scoped object is restored along with a selected object that refers to it.
     server.delete(&role).await;
     let lights = ["-n", "shop", "--kind", "RoleBinding"];
     let restored = restore(&agent, &server, &lights).await.success().json();
     let path = "rbac.authorization.k8s.io/ClusterRole/harbour-lights";
     assert_eq!(outcome(&restored, path), "created");
 
-    // Without it a copy would count as new, and run again. The way there is in two files, as people keep it.
+    // Without its status, a copy would look new and run again. The kubeconfig is split into two
+    // files, as is common.
     let whole = std::fs::read(server.kubeconfig("admin")).expect("a kubeconfig");
     let whole: Value = serde_json::from_slice(&whole).expect("JSON");
     let part = |name: &str, fields: &[&str]| {

@@ -1,5 +1,5 @@
-//! The agent as `deploy/kubernetes` installs it: a real API server accepts every object, and the
-//! commands in them enrol an agent and run it.
+//! Tests the agent manifest in `deploy/kubernetes`: a real API server accepts every object, and its
+//! commands enroll and run an agent.
 
 use std::path::Path;
 use std::process::Command;
@@ -31,7 +31,7 @@ async fn kubernetes_agent_manifest_is_accepted_by_a_real_server() {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let test = "kubernetes_agent_manifest_*";
     let Some(server) = KubeServer::start(test, directory.path()).await else { return };
-    // As closed as a namespace can ask for.
+    // Enforce the strictest Pod Security level.
     let restricted = json!({"pod-security.kubernetes.io/enforce": "restricted"});
     let namespace = json!({"metadata": {"name": "strongroom", "labels": restricted}});
     server.create("/api/v1/namespaces", &namespace).await;
@@ -68,7 +68,7 @@ async fn kubernetes_agent_manifest_s_commands_enrol_and_back_up() {
     server.create("/api/v1/namespaces", &namespace).await;
     let fleet = Founded::found(|root| vec![Host::on_loopback(root, 1)]).await;
 
-    // The pod's files, in a directory of the test's.
+    // Map the pod's paths into the test's directory.
     let at = |name: &str| text(&directory.path().join(name)).to_owned();
     let places = [
         ("/etc/strongroom-enroll", at("enroll")),
@@ -88,7 +88,7 @@ async fn kubernetes_agent_manifest_s_commands_enrol_and_back_up() {
     for (from, to) in [
         ("\"10.0.0.1:7401\", \"10.0.0.2:7401\"", format!("{:?}", fleet.hosts[0].address())),
         ("0.0.0.0:9464", metrics.address()),
-        // No pod, no account of its own.
+        // Outside a pod there is no ServiceAccount, so use a kubeconfig.
         ("namespace = \"strongroom\"", format!("namespace = \"strongroom\"\n{kubeconfig}")),
         ("kind = \"kubernetes\"", format!("kind = \"kubernetes\"\n{kubeconfig}")),
     ] {
@@ -108,7 +108,7 @@ async fn kubernetes_agent_manifest_s_commands_enrol_and_back_up() {
         forget_settings(&mut command);
         command
     };
-    // The second start of the pod has no use for the token.
+    // The pod's second start does not need the token.
     for start in ["first", "second"] {
         let done = Cli::finish(command(&pod["initContainers"][0])).await.success();
         assert_eq!(done.stdout.contains("enrolled"), start == "first", "{}", done.stdout);

@@ -1,4 +1,5 @@
-//! Kinds spelled as `kubectl` accepts them, stored discovery data, and Kubernetes filters that match nothing.
+//! Tests of `kubectl`-style kind names, stored discovery data, and Kubernetes filters that match
+//! nothing.
 
 use proto_types::Code;
 use serde_json::{Value, json};
@@ -30,7 +31,7 @@ async fn populate(server: &KubeServer) {
     until("the kind is served", async || server.ask("POST", url, Some(&mouse)).await.ok()).await;
 }
 
-/// The paths that a dry run with these flags would restore.
+/// Returns the paths that a dry run with these flags would restore.
 async fn planned(agent: &Agent, server: &KubeServer, flags: &[&str]) -> Vec<String> {
     let report = restore(agent, server, &[flags, &["--dry-run"]].concat()).await.success().json();
     paths(&report["plan"])

@@ -1,5 +1,5 @@
-//! A workload cluster is gone with every controller: the page for it followed word by word, from
-//! three shares of the recovery key to a new cluster that holds everything.
+//! Runs the disaster recovery runbook for a lost workload cluster, from three recovery key shares
+//! to a fully restored new cluster.
 
 use serde_json::json;
 use tests::{KubeServer, Runbook};
@@ -21,7 +21,7 @@ async fn operations_cluster_lost_is_followed_word_by_word() {
         .await;
     let secret = json!({"metadata": {"name": "db"}, "data": {"password": "aHVudGVyMg=="}});
     server.create(&format!("{shop}/secrets"), &secret).await;
-    // How that cluster was run says nothing of how the new one is.
+    // Infrastructure configuration of the old cluster must not be restored into the new one.
     let system = "/api/v1/namespaces/kube-system/configmaps";
     let proxy = json!({"metadata": {"name": "kube-proxy"}, "data": {"server": "https://old:6443"}});
     server.create(system, &proxy).await;
@@ -31,7 +31,7 @@ async fn operations_cluster_lost_is_followed_word_by_word() {
                 {"containers": [{"name": "web", "image": "web:1"}]}}}});
     server.create("/apis/apps/v1/namespaces/shop/deployments", &deployment).await;
     assert_eq!(agent.backup().await, 1);
-    // With its agent, and the KEK that was there.
+    // The cluster key is lost along with the cluster.
     server.kill_server();
     drop(server);
     std::fs::remove_file(agent.kek()).expect("the KEK was there");

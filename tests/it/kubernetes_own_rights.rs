@@ -1,4 +1,5 @@
-//! A restore by the account whose rights the point has, as they were when it only backed up.
+//! Tests a restore by a ServiceAccount whose own RBAC objects are in the backup, from when it had
+//! only backup permissions.
 
 use std::path::Path;
 
@@ -14,7 +15,7 @@ async fn kubernetes_a_restore_keeps_the_rights_that_it_works_by() {
     let Some((_fleet, server, agent)) = world(test, "").await else { return };
     let maps = "/api/v1/namespaces/default/configmaps";
     server.create(maps, &json!({"metadata": {"name": "lost"}, "data": {"k": "1"}})).await;
-    // Who makes the binding of a policy needs rights to its parameters.
+    // Creating a policy binding requires permissions on its parameters.
     let admission = "/apis/admissionregistration.k8s.io/v1";
     let policies = format!("{admission}/validatingadmissionpolicies");
     let bindings = format!("{admission}/validatingadmissionpolicybindings");
@@ -61,7 +62,7 @@ async fn kubernetes_a_restore_keeps_the_rights_that_it_works_by() {
         assert!(words.contains("permissions that this restore uses"), "{words}");
     }
     assert!(server.has(&format!("{maps}/lost")).await);
-    // Whoever has rights of their own may want the old ones.
+    // A user with independent permissions can restore the old role.
     let arguments = ["--include", role, "--on-conflict", "overwrite"];
     let admin = server.kubeconfig("admin");
     let report = restore_by(&agent, &admin, &arguments).await.success().json();

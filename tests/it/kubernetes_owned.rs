@@ -1,5 +1,5 @@
-//! What a restore into a cluster must not destroy, and what a cluster gives by itself: owned objects,
-//! volumes of others, addresses. Against a real API server with the real garbage collector.
+//! Tests that a restore preserves dependents and other claims' volumes, and handles values that the
+//! cluster assigns, such as IPs. They run against a real API server and garbage collector.
 
 use serde_json::{Value, json};
 use tests::KubeServer;
@@ -14,7 +14,7 @@ async fn uid(server: &KubeServer, path: &str) -> Value {
     server.get(path).await["metadata"]["uid"].clone()
 }
 
-/// An object that a ConfigMap owns.
+/// Builds an object that is owned by a ConfigMap.
 fn owned(name: &str, owner: &str, uid: &Value) -> Value {
     json!({"metadata": {"name": name, "ownerReferences": [
         {"apiVersion": "v1", "kind": "ConfigMap", "name": owner, "uid": uid,
@@ -45,8 +45,8 @@ async fn kubernetes_what_an_object_owns_survives_that_it_is_made_anew() {
     server.create("/api/v1/namespaces", &namespace).await;
     assert_eq!(agent.backup().await, 1);
 
-    // The owner is lost while nobody collects what it owned, and comes back as another one. What it owned is
-    // as it was, and would be collected later.
+    // Delete the owner while no garbage collector runs, and restore it with a new UID. Its
+    // dependent still has the old UID and would be collected later.
     server.delete(&path("parent")).await;
     let report = restore(&agent, &server, &["-n", "shop"]).await.success().json();
     assert_eq!(outcome(&report, "core/ConfigMap/shop/parent"), "created");
@@ -60,14 +60,15 @@ async fn kubernetes_what_an_object_owns_survives_that_it_is_made_anew() {
         (&parent, &Value::Null)
     );
 
-    // A namespace, too, though it comes before its owner.
+    // The same applies to a namespace, although it is restored before its owner.
     server.delete(&tenant).await;
     let report = restore(&agent, &server, &[]).await.success().json();
     assert_eq!(outcome(&report, "rbac.authorization.k8s.io/ClusterRole/tenant"), "created");
     let owners = server.get(rented).await["metadata"]["ownerReferences"].clone();
     assert_eq!((&owners[0]["uid"], &owners[1]), (&uid(&server, &tenant).await, &Value::Null));
 
-    // Deleted because a field cannot be changed: what it owns, and no point has, stays.
+    // When an owner is recreated because of an immutable field, dependents that are in no backup
+    // survive.
     server.start_controllers();
     server.delete(&path("owner")).await;
     server.create(&maps, &fixed("owner", "2")).await;
@@ -79,7 +80,7 @@ async fn kubernetes_what_an_object_owns_survives_that_it_is_made_anew() {
     let (precious, anew) = (format!("{secrets}/precious"), uid(&server, &path("owner")).await);
     let owners = server.get(&precious).await["metadata"]["ownerReferences"].clone();
     assert_eq!((&owners[0]["uid"], &owners[1], anew == new), (&anew, &Value::Null, false));
-    // What the point has of what it owns belongs to it again.
+    // Dependents that are in the backup are linked to the recreated owner.
     let both = ["-n", "shop", "--on-conflict", "recreate"];
     server.delete(&path("parent?propagationPolicy=Orphan")).await;
     until("the parent is gone", async || (!server.has(&path("parent")).await).then_some(())).await;
@@ -95,7 +96,8 @@ async fn kubernetes_what_an_object_owns_survives_that_it_is_made_anew() {
     let third = uid(&server, &path("parent")).await;
     let owner = server.get(&child).await["metadata"]["ownerReferences"][0]["uid"].clone();
     assert_eq!((owner == third, third == second), (true, false));
-    // The collector has seen it when it has taken what came after it.
+    // Once the garbage collector has removed a later orphan, it has also processed the earlier
+    // changes.
     server.create(&maps, &fixed("other", "1")).await;
     let other = uid(&server, &path("other")).await;
     server.create(&secrets, &owned("rubbish", "other", &other)).await;
@@ -111,7 +113,7 @@ async fn kubernetes_workloads_and_services_come_back_also_beside_the_first_ones(
     let test = "kubernetes_workloads_and_services_*";
     let Some((_fleet, server, agent)) = world(test, "").await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
-    // A variable that is there twice: the server takes it, and does not merge it.
+    // The server accepts a duplicate environment variable, but cannot merge it.
     let variables = json!([{"name": "A", "value": "1"}, {"name": "A", "value": "2"}]);
     let labels = json!({"app": "web"});
     let web = json!({"metadata": {"name": "web"}, "spec": {"selector": {"matchLabels": labels},
@@ -143,7 +145,7 @@ async fn kubernetes_workloads_and_services_come_back_also_beside_the_first_ones(
     server.delete(&format!("{jobs}/migrate?propagationPolicy=Background")).await;
     let report = restore(&agent, &server, &["-n", "shop"]).await.success().json();
     assert_eq!(outcome(&report, "apps/Deployment/shop/web"), "created");
-    // It has done what it was made for.
+    // The completed Job is not restored.
     assert!(!server.has(&format!("{jobs}/migrate")).await);
     let variables_of = async |path: &str| {
         server.get(path).await["spec"]["template"]["spec"]["containers"][0]["env"].clone()
@@ -160,7 +162,7 @@ async fn kubernetes_workloads_and_services_come_back_also_beside_the_first_ones(
     assert_eq!(outcome(&report, "apps/Deployment/shop/web"), "overwritten");
     assert_eq!(server.get(&path).await["spec"]["replicas"], 1);
 
-    // A copy has an address, a port and a volume of its own, and the namespace that it needs.
+    // A copy gets its own IP, node port and volume, and its namespace is created.
     let copy = ["--include", "**/shop/*", "--exclude", "apps/**", "--map-namespace", "shop=lab"];
     let report = restore(&agent, &server, &copy).await.success().json();
     for path in
@@ -172,7 +174,7 @@ async fn kubernetes_workloads_and_services_come_back_also_beside_the_first_ones(
     assert_eq!(lab["spec"]["volumeName"], Value::Null);
     let again = restore(&agent, &server, &copy).await.success().json();
     assert_eq!((&again["totals"]["create"], &again["totals"]["conflict"]), (&json!(0), &json!(0)));
-    // Made anew by somebody, a Service has another address: that is nothing to be restored.
+    // A recreated Service has a different IP, which does not count as a difference.
     let services = format!("{SHOP}/services");
     let inner = format!("{services}/inner");
     let address = server.get(&inner).await["spec"]["clusterIP"].clone();
@@ -183,14 +185,14 @@ async fn kubernetes_workloads_and_services_come_back_also_beside_the_first_ones(
     server.create(&services, &plain).await;
     assert_ne!(server.get(&inner).await["spec"]["clusterIP"], address);
     let _ = restore(&agent, &server, &["--kind", "Service", "-n", "shop"]).await.success();
-    // Gone, it comes back with another one.
+    // A deleted Service whose IP is taken is restored with a new one.
     server.delete(&inner).await;
     let report =
         restore(&agent, &server, &["--kind", "Service", "-n", "shop"]).await.success().json();
     let words = note(&report, "core/Service/shop/inner");
     assert!(words.contains("a new cluster IP"), "{words}");
 
-    // Of another type since, with a port on each node that its own type may not have.
+    // The Service has since become a NodePort, and its original type does not allow the node port.
     let opened = json!({"apiVersion": "v1", "kind": "Service", "metadata": {"name": "inner"},
         "spec": {"type": "NodePort"}});
     server.apply(&inner, &opened).await;
@@ -215,7 +217,7 @@ async fn kubernetes_objects_come_back_where_an_apply_alone_would_be_refused() {
     };
     let workloads = "/apis/apps/v1/namespaces/shop/deployments";
     server.create(workloads, &web(json!({"type": "Recreate"}))).await;
-    // Of a schema that loses a field later.
+    // This schema later loses a field.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let mut boats = crate::kubernetes_change::definition();
     let spec = |fields: Value| {
@@ -229,7 +231,7 @@ async fn kubernetes_objects_come_back_where_an_apply_alone_would_be_refused() {
     let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat", "metadata": {"name": "one"},
         "spec": {"length": 7, "masts": 2}});
     until("its kind is served", async || server.ask("POST", all, Some(&boat)).await.ok()).await;
-    // A Secret that an operator would make anew, with another password, if it found its boat without it.
+    // An operator would regenerate this Secret with a new password if it found the Boat without it.
     let one = format!("{all}/one");
     let belongs = json!([{"apiVersion": "example.com/v1", "kind": "Boat", "name": "one",
         "uid": uid(&server, &one).await}]);
@@ -237,7 +239,7 @@ async fn kubernetes_objects_come_back_where_an_apply_alone_would_be_refused() {
     let secret =
         json!({"metadata": {"name": "key", "ownerReferences": belongs}, "data": {"k": "MQ=="}});
     server.create(&secrets, &secret).await;
-    // What a pod that is gone held to be the only one of its kind.
+    // A leader lock owned by a pod that no longer exists.
     let pod = json!({"metadata": {"name": "operator-0"},
         "spec": {"containers": [{"name": "o", "image": "o:1"}]}});
     server.create(&format!("{SHOP}/pods"), &pod).await;
@@ -248,7 +250,7 @@ async fn kubernetes_objects_come_back_where_an_apply_alone_would_be_refused() {
     server.delete(&format!("{first}?gracePeriodSeconds=0")).await;
     assert_eq!(agent.backup().await, 1);
 
-    // What the server adds to one strategy is forbidden beside the other.
+    // The server's defaults for `RollingUpdate` are invalid with `Recreate`.
     let rolling = web(json!({"type": "RollingUpdate"}));
     let path = format!("{workloads}/web");
     server.ask("PUT", &path, Some(&rolling)).await.expect("it is changed");
@@ -271,7 +273,7 @@ async fn kubernetes_objects_come_back_where_an_apply_alone_would_be_refused() {
     let report = done.json();
     assert_eq!(outcome(&report, "apps/Deployment/shop/web"), "overwritten");
     assert_eq!(server.get(&path).await["spec"]["strategy"], json!({"type": "Recreate"}));
-    // It is there, and what the schema does not have any more is told.
+    // The object is restored, and the field that the schema dropped is reported.
     assert_eq!(outcome(&report, "example.com/Boat/shop/one"), "not-equal");
     assert_eq!(note(&report, "example.com/Boat/shop/one"), "it differs in spec.masts");
     assert_eq!(outcome(&report, "core/Secret/shop/key"), "created");

@@ -1,4 +1,4 @@
-//! Objects of a recovery point back in a cluster, against a real API server and etcd.
+//! Tests of restoring Kubernetes objects from a backup, against a real API server and etcd.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -14,7 +14,7 @@ use tests::{Agent, Fault, KubeProxy, KubeServer, Shared};
 
 use crate::kubernetes::world;
 
-/// A fleet, a server, and an agent that follows it.
+/// Starts a fleet, an API server, and an agent that watches it.
 async fn followed(test: &str) -> Option<(Shared, KubeServer, Agent)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start(test, &directory).await?;
@@ -26,12 +26,12 @@ async fn followed(test: &str) -> Option<(Shared, KubeServer, Agent)> {
     Some((fleet, server, agent))
 }
 
-/// A restore of the newest point into a server, with the agent's KEK.
+/// Restores the newest backup into `server` with the agent's cluster key.
 pub(crate) async fn restore(agent: &Agent, server: &KubeServer, more: &[&str]) -> Done {
     agent.cli.run(&arguments(agent, server, more)).await
 }
 
-/// The same by another way to the server, or as somebody else.
+/// Restores the newest backup through `kubeconfig`, for example via a proxy or as another user.
 pub(crate) async fn restore_by(agent: &Agent, kubeconfig: &Path, more: &[&str]) -> Done {
     agent.cli.run(&arguments_by(agent, kubeconfig, more)).await
 }
@@ -62,7 +62,7 @@ pub(crate) fn arguments_by(agent: &Agent, kubeconfig: &Path, more: &[&str]) -> V
     arguments.into_iter().map(str::to_owned).collect()
 }
 
-/// What a report says of one object.
+/// Returns the outcome of one object in a restore report.
 pub(crate) fn outcome(report: &Value, path: &str) -> String {
     let objects = report["report"]["objects"].as_array().expect("a report");
     let object = objects.iter().find(|object| object["path"] == path);
@@ -83,13 +83,13 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
     server.create(&format!("{SHOP}/configmaps"), &map).await;
     let secret = json!({"metadata": {"name": "db"}, "data": {"password": "aHVudGVyMg=="}});
     server.create(&format!("{SHOP}/secrets"), &secret).await;
-    // Roles may be called anything.
+    // Role names may contain almost any character.
     let roles = "/apis/rbac.authorization.k8s.io/v1/clusterroles";
     server.create(roles, &json!({"metadata": {"name": "ann x#EXT#@corp?"}})).await;
     let guest = format!("{roles}/ann%20x%23EXT%23@corp%3F");
     assert_eq!(agent.backup().await, 1);
 
-    // Into a directory comes what was chosen, and not a Secret more.
+    // A restore to a directory writes only the selected objects, and no other Secret.
     for (more, written) in [
         (&["--kind", "secrets,deploy", "-n", "lab,shop"][..], "core/Secret/shop/db"),
         (&["--label", "tier=web"], "core/ConfigMap/shop/app"),
@@ -111,13 +111,14 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
         done.assert_refused(&format!("{more:?}"), Code::NothingMatches, &[said]);
         assert!(!out.exists(), "{more:?}");
     }
-    // Whoever types it may want everything, and `kubectl` means a few kinds.
+    // `--kind all` is rejected: the user may mean everything, but in `kubectl` it covers only a few
+    // kinds.
     let all = ["--kind", "all"];
     for done in [agent.restore(&all, &out).await, restore(&agent, &server, &all).await] {
         done.assert_refused("all", Code::InvalidArgument, &["Secrets", "omit --kind"]);
     }
 
-    // Gone, and back: only what was asked for.
+    // Only the requested objects are restored after a deletion.
     server.delete(&format!("{SHOP}/secrets/db")).await;
     server.delete(&format!("{SHOP}/configmaps/app")).await;
     server.delete(&guest).await;
@@ -134,11 +135,12 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
     let _ = restore(&agent, &server, &["--label", "tier=web"]).await.success();
     assert!(server.has(&format!("{SHOP}/configmaps/app")).await);
 
-    // Again: nothing is left to do.
+    // A second restore has nothing to do.
     let again = restore(&agent, &server, &[]).await;
     assert_eq!(again.success().json()["totals"]["create"], json!(0));
 
-    // Changed since: refused, shown without the secret's value, and overwritten when told.
+    // A modified Secret is a conflict. The diff hides its value, and it is overwritten only on
+    // request.
     let changed = json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": "db"},
         "data": {"password": "Y2hhbmdlZA==", "more": "eA=="}});
     server.apply(&format!("{SHOP}/secrets/db"), &changed).await;
@@ -159,7 +161,7 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
     let back = server.get(&format!("{SHOP}/secrets/db")).await;
     assert_eq!(back["data"], json!({"password": "aHVudGVyMg=="}));
 
-    // What was overwritten is in the safety file, and comes back from it.
+    // The overwritten data can be restored from the safety file.
     let safety = report["report"]["safety_file"].as_str().expect("a safety file").to_owned();
     let (kek, kubeconfig) = (agent.kek(), server.kubeconfig("admin"));
     let arguments = [
@@ -179,13 +181,13 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
     let _ = agent.cli.run(&arguments).await.success();
     assert_eq!(server.get(&format!("{SHOP}/secrets/db")).await["data"], changed["data"]);
 
-    // Into another namespace, beside the first.
+    // Restore a copy into another namespace.
     let _ =
         restore(&agent, &server, &["-n", "shop", "--map-namespace", "shop=lab"]).await.success();
     let lab = server.get("/api/v1/namespaces/lab/secrets/db").await;
     assert_eq!(lab["data"], json!({"password": "aHVudGVyMg=="}));
 
-    // Where the agent is at hand, what is overwritten is in a point of the fleet, not in a file.
+    // With a local agent, the overwritten data is saved in a backup instead of a safety file.
     let socket = agent.directory().join("agent.sock");
     let with_agent = ["--on-conflict", "overwrite", "--socket", socket.to_str().expect("UTF-8")];
     let report = restore(&agent, &server, &with_agent).await.success().json();
@@ -195,7 +197,8 @@ async fn kubernetes_objects_come_back_and_what_is_in_the_way_is_kept_before() {
     let _ = restore(&agent, &server, &["--on-conflict", "overwrite"]).await.success();
     assert_eq!(server.get(&format!("{SHOP}/secrets/db")).await["data"], changed["data"]);
 
-    // Gone from the newest point, too: the error says where it is, whatever it was called.
+    // If the newest backup lacks the object, the error names a backup that has it, however it was
+    // selected.
     server.delete(&format!("{SHOP}/configmaps/app")).await;
     let gone = agent.backup().await;
     let last = format!("core/ConfigMap/shop/app is in {}@{}", agent.cluster, gone - 1);
@@ -236,7 +239,7 @@ async fn kubernetes_a_restored_volume_is_bound_to_its_restored_claim_and_not_rel
     let claim = json!({"metadata": {"name": "data"}, "spec": {"storageClassName": "",
         "accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Gi"}}}});
     server.create(&claims, &claim).await;
-    // Its volume is neither there nor in any point.
+    // This PVC's volume exists neither in the cluster nor in any backup.
     let mut other = claim.clone();
     (other["metadata"]["name"], other["spec"]["volumeName"]) = (json!("other"), json!("nowhere"));
     server.create(&claims, &other).await;
@@ -254,11 +257,11 @@ async fn kubernetes_a_restored_volume_is_bound_to_its_restored_claim_and_not_rel
     let done = restore(&agent, &server, &[]).await;
     assert_eq!(outcome(&done.success().json(), "core/PersistentVolume/disk"), "created");
     until("they are bound again", bound).await;
-    // Nothing that the controller notes makes them other objects.
+    // Fields that the controller adds do not count as differences.
     let again = restore(&agent, &server, &[]).await;
     assert_eq!(again.success().json()["totals"]["create"], json!(0));
 
-    // Changed since, and overwritten: it still knows its claim by its UID, without which that is lost.
+    // An overwritten volume keeps its PVC's UID, without which the PVC would be lost.
     let labelled = json!({"apiVersion": "v1", "kind": "PersistentVolume",
         "metadata": {"name": "disk", "labels": {"new": "1"}}});
     server.apply(&volume, &labelled).await;
@@ -270,7 +273,8 @@ async fn kubernetes_a_restored_volume_is_bound_to_its_restored_claim_and_not_rel
     assert_eq!(disk["spec"]["claimRef"]["uid"], data["metadata"]["uid"]);
     until("they are bound", bound).await;
 
-    // Only the claim is gone: its volume waits for it, and for no other of the same name.
+    // If only the PVC is deleted, its volume is released and would not bind to a new PVC with the
+    // same name.
     server.delete(&claim).await;
     let released =
         async || (server.get(&volume).await["status"]["phase"] == "Released").then_some(());
@@ -279,7 +283,7 @@ async fn kubernetes_a_restored_volume_is_bound_to_its_restored_claim_and_not_rel
     assert_eq!(outcome(&report, "core/PersistentVolumeClaim/shop/data"), "created");
     until("they are bound again", bound).await;
 
-    // A volume is in no namespace, and comes back with that of its claim all the same.
+    // A volume is cluster-scoped, but is restored with the namespace of its PVC.
     let other = format!("{claims}/other");
     for path in [&claim, &other, &volume] {
         server.delete(path).await;
@@ -300,7 +304,7 @@ async fn kubernetes_status_that_is_kept_comes_back_with_what_is_made() {
     let Some((_fleet, server, agent)) = world(test, policy).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
-    // Of one kind the status has a door of its own, of the other it is a field like others.
+    // One kind has a status subresource. In the other, status is an ordinary field.
     let mut boats = crate::kubernetes_change::definition();
     let mut rafts = boats.clone();
     boats["spec"]["versions"][0]["subresources"] = json!({"status": {}});
@@ -332,7 +336,8 @@ async fn kubernetes_status_that_is_kept_comes_back_with_what_is_made() {
     assert_eq!(outcome(&report, "example.com/Boat/shop/one"), "created");
     assert_eq!((status(&paths[0]).await, status(&paths[1]).await), (kept.clone(), kept.clone()));
 
-    // What a controller says of an object that is there is newer; where nothing is said, a restore was cut off.
+    // An existing status is newer and is kept. An empty one indicates an interrupted restore and is
+    // filled in.
     let newer = json!({"phase": "Ashore"});
     for (said, expected) in [(&newer, &newer), (&json!({}), &kept)] {
         let mut boat = server.get(&paths[0]).await;
@@ -342,15 +347,15 @@ async fn kubernetes_status_that_is_kept_comes_back_with_what_is_made() {
         assert_eq!(outcome(&report, "example.com/Boat/shop/one"), "unchanged");
         assert_eq!(status(&paths[0]).await, *expected);
     }
-    // A copy begins anew.
+    // A copy starts without a status.
     let copy = ["--kind", "Boat", "--map-namespace", "shop=lab"];
     let _ = restore(&agent, &server, &copy).await.success();
     let copied = "/apis/example.com/v1/namespaces/lab/boats/one";
     assert_eq!(status(copied).await, Value::Null);
 }
 
-/// A namespace may be owned, as by a tenant, and the cluster deletes the Secret of a token whose account is
-/// not there.
+/// A namespace can have an owner, such as a tenant, and the cluster deletes a token Secret whose
+/// ServiceAccount is missing.
 #[tokio::test]
 async fn kubernetes_what_belongs_to_others_comes_back_and_belongs_to_them_again() {
     let test = "kubernetes_what_belongs_to_others_*";
@@ -377,12 +382,12 @@ async fn kubernetes_what_belongs_to_others_comes_back_and_belongs_to_them_again(
     let first = until("the account has a token", token).await;
     assert_eq!(agent.backup().await, 1);
 
-    // The account is there: its token is good, and comes back.
+    // While the ServiceAccount exists, its token is still valid and is restored.
     server.delete(&path).await;
     let _ = restore(&agent, &server, &["-n", "shop"]).await.success();
     assert_eq!(token().await, Some(first.clone()));
 
-    // All is gone: there is another account, and another token.
+    // After everything is deleted, the restored ServiceAccount is a new one and gets a new token.
     server.delete(&tenant).await;
     until("the namespace is gone", async || (!server.has(SHOP).await).then_some(())).await;
     let chosen = [
@@ -412,7 +417,7 @@ async fn kubernetes_what_belongs_to_others_comes_back_and_belongs_to_them_again(
 async fn kubernetes_restore_as_of_a_moment_leaves_alone_what_it_is_told_and_goes_on_after_a_kill() {
     const MAPS: usize = 400;
     let test = "kubernetes_restore_as_of_a_moment_*";
-    // Followed: what is overwritten is in the fleet already.
+    // The agent watches the cluster, so overwritten data is already in a backup.
     let Some((_fleet, server, agent)) = followed(test).await else { return };
     server.create("/api/v1/namespaces", &json!({"metadata": {"name": "shop"}})).await;
     let secret = |password: &str| {
@@ -441,7 +446,7 @@ async fn kubernetes_restore_as_of_a_moment_leaves_alone_what_it_is_told_and_goes
     let report = done.success().json();
     assert_eq!(outcome(&report, "core/Secret/shop/db"), "overwritten");
     assert_eq!(server.get(&db).await["data"]["password"], "b2xk");
-    // What was overwritten is in the newest point, so that no file was needed.
+    // The newest backup has the overwritten data, so no safety file was needed.
     let report = &report["report"];
     assert!(
         report["safety_point"]
@@ -454,7 +459,7 @@ async fn kubernetes_restore_as_of_a_moment_leaves_alone_what_it_is_told_and_goes
     let mut held = held.as_array().expect("a list").iter();
     assert!(held.any(|held| held["point"] == report["safety_point"]), "{report}");
 
-    // Killed half way, and started again.
+    // Kill the restore halfway and run it again.
     let maps = format!("{SHOP}/configmaps");
     server.delete(&maps).await;
     let count = async || {
@@ -474,12 +479,12 @@ async fn kubernetes_restore_as_of_a_moment_leaves_alone_what_it_is_told_and_goes
     assert!(left > 0, "it was done before it was killed");
     let done = agent.cli.run(&arguments).await;
     let totals = done.success().json()["totals"].clone();
-    // Some may have been on their way when it was killed.
+    // Some requests may have been in flight when it was killed.
     assert!(totals["create"].as_u64().expect("a number") as usize <= left, "{totals}");
     assert_eq!(count().await, MAPS);
 }
 
-/// Every object of the YAML files beneath a directory, in the order of their names.
+/// Returns all objects in the YAML files under a directory, ordered by file name.
 fn manifests(directory: &Path) -> Vec<Value> {
     let mut files: Vec<_> = walkdir::WalkDir::new(directory)
         .into_iter()
@@ -502,7 +507,7 @@ fn manifests(directory: &Path) -> Vec<Value> {
     objects
 }
 
-/// Where an object of a kind that Kubernetes or these files bring lives.
+/// Returns the API path of an object of a built-in kind or a kind defined by these files.
 fn path_of(object: &Value, plurals: &[(String, String, bool)]) -> String {
     let text = |path: &str| object.pointer(path).and_then(Value::as_str).unwrap_or_default();
     let (version, kind, name) = (text("/apiVersion"), text("/kind"), text("/metadata/name"));
@@ -530,7 +535,7 @@ async fn plurals(server: &KubeServer) -> Vec<(String, String, bool)> {
     }
     let mut plurals = Vec::new();
     for (path, version) in versions {
-        // An aggregated API whose server does not run.
+        // Skip aggregated APIs whose server is not running.
         let Ok(found) = server.ask("GET", &path, None).await else { continue };
         for kind in found["resources"].as_array().expect("resources") {
             let text = |field: &str| kind[field].as_str().unwrap_or_default().to_owned();
@@ -580,7 +585,7 @@ async fn kubernetes_prometheus_comes_back_into_an_empty_cluster_with_the_recover
         objects.push(object);
     }
     assert!(objects.len() > 90, "{} objects", objects.len());
-    // An application that says of itself where it is.
+    // An AppBinding that advertises an application's address.
     let binding = json!({"apiVersion": "appcatalog.appscode.com/v1alpha1", "kind": "AppBinding",
         "metadata": {"name": "vault", "namespace": "default"},
         "spec": {"type": "kubevault.com/vault", "clientConfig":
@@ -595,7 +600,7 @@ async fn kubernetes_prometheus_comes_back_into_an_empty_cluster_with_the_recover
     assert_eq!(application["address"], "https://vault.default.svc:8200");
     assert_eq!(agent.backup().await, 1);
 
-    // Another cluster, empty, without any controller.
+    // Start a second, empty cluster without controllers.
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let empty = KubeServer::start(test, &directory).await.expect("it started once already");
     let refused = restore(&agent, &empty, &[]).await;
@@ -633,7 +638,7 @@ async fn kubernetes_prometheus_comes_back_into_an_empty_cluster_with_the_recover
     let made = report["totals"]["create"].as_u64().expect("a number");
     assert!(made as usize >= objects.len() - 5, "{made} of {}", objects.len());
 
-    // Object by object: what people wrote is there, field by field.
+    // Compare the user-written fields of every object.
     let plural = served(&empty, "monitoring.coreos.com/", 10).await;
     for object in &objects {
         let path = path_of(object, &plural);
@@ -645,13 +650,13 @@ async fn kubernetes_prometheus_comes_back_into_an_empty_cluster_with_the_recover
             assert_eq!(there["metadata"][field], here["metadata"][field], "{path} {field}");
         }
     }
-    // Started again, nothing is left to do.
+    // A second restore has nothing to do.
     let again = agent.cli.run(&arguments).await;
     let totals = again.success().json()["totals"].clone();
     assert_eq!((&totals["create"], &totals["overwrite"]), (&json!(0), &json!(0)), "{totals}");
 }
 
-/// The note of one object in a report.
+/// Returns the note for one object in a restore report.
 pub(crate) fn note(report: &Value, path: &str) -> String {
     let objects = report["report"]["objects"].as_array().expect("a report");
     let object = objects.iter().find(|object| object["path"] == path);
@@ -695,7 +700,7 @@ async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
     server.delete(&format!("{maps}/picky")).await;
     other["metadata"]["name"] = json!("picky");
     server.create(maps, &other).await;
-    // Nobody ends what is being deleted: no controller runs.
+    // No controller is running, so the namespace stays terminating.
     server.delete("/api/v1/namespaces/stuck/configmaps/inside").await;
     server.delete("/api/v1/namespaces/stuck").await;
     let mut stuck = server.get("/api/v1/namespaces/stuck").await;
@@ -736,20 +741,20 @@ async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
         assert_eq!(outcome(&report, path), expected, "{path}: {}", note(&report, path));
         assert!(note(&report, path).contains(words), "{path}: {}", note(&report, path));
     }
-    // What owned it before owns it again, under the UID that it has now.
+    // The owner reference points to the restored owner's new UID.
     let (parent, child) =
         (server.get(&format!("{maps}/parent")).await, server.get(&format!("{maps}/child")).await);
     assert_ne!(parent["metadata"]["uid"], old_uid);
     assert_eq!(child["metadata"]["ownerReferences"][0]["uid"], parent["metadata"]["uid"]);
 
-    // What is deleted to be made anew waits for whoever takes care of what it owned.
+    // Recreating an object waits for the garbage collector to handle its dependents.
     server.start_controllers();
     let recreate = ["--include", "core/ConfigMap/shop/fixed", "--on-conflict", "recreate"];
     let done = restore(&agent, &server, &recreate).await;
     assert_eq!(outcome(&done.success().json(), "core/ConfigMap/shop/fixed"), "recreated");
     assert_eq!(server.get(&format!("{maps}/fixed")).await["data"]["k"], "1");
 
-    // To be deleted and made anew, which the server would refuse: it is not deleted.
+    // An object is not deleted if the server would reject its recreation.
     let uid = async || server.get(&format!("{maps}/picky")).await["metadata"]["uid"].clone();
     let before = uid().await;
     let recreate = ["--include", "core/ConfigMap/shop/picky", "--on-conflict", "recreate"];
@@ -764,7 +769,7 @@ async fn kubernetes_bad_input_is_an_error_of_its_object_and_the_rest_goes_on() {
     assert_eq!(uid().await, before);
     assert_eq!(server.get(&format!("{maps}/picky")).await["data"]["k"], "2");
 
-    // A token that is none, or not any more.
+    // Use an invalid or expired token.
     let stranger = server.kubeconfig_with("nobody", "expired");
     let kek = agent.kek();
     let text = |path: &Path| path.to_str().expect("test paths are UTF-8").to_owned();

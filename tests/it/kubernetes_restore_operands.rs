@@ -1,4 +1,4 @@
-//! `restore` with positional arguments and label selectors, against a real API server.
+//! Tests of `restore` with positional arguments and label selectors, against a real API server.
 
 use std::path::{Path, PathBuf};
 
@@ -33,7 +33,7 @@ async fn populate(server: &KubeServer) {
     }
 }
 
-/// A kubeconfig whose current context, `on-call`, has the namespace `shop`.
+/// Writes a kubeconfig whose current context, `on-call`, has the namespace `shop`.
 fn kubeconfig(server: &KubeServer) -> PathBuf {
     let admin = std::fs::read(server.kubeconfig("admin")).expect("the kubeconfig exists");
     let mut config: Value = serde_json::from_slice(&admin).expect("it is JSON");

@@ -1,4 +1,5 @@
-//! Objects that are a run, as a pipeline's or a database's restore. Their controllers are played by the test.
+//! Tests of run-once objects, such as pipeline runs and database restores. The tests play the role
+//! of their controllers.
 
 use serde_json::{Value, json};
 use tests::KubeServer;
@@ -7,7 +8,8 @@ use tests::wait::until;
 use crate::kubernetes::world;
 use crate::kubernetes_restore::{note, outcome, restore};
 
-/// Defines a kind whose status has a door of its own, makes one of it, and says that. Returns its path.
+/// Defines a kind with a status subresource, creates one object and sets its status. Returns the
+/// object's path.
 async fn make(
     server: &KubeServer,
     group: &str,
@@ -48,7 +50,7 @@ async fn kubernetes_what_ran_to_its_end_does_not_run_again() {
     for (group, kind, status) in [
         ("tekton.dev", "PipelineRun", condition("Succeeded", "True")),
         ("core.kubestash.com", "RestoreSession", succeeded.clone()),
-        // Not at its end, and what is there to stay.
+        // An unfinished run, and long-lived objects.
         ("tekton.dev", "TaskRun", condition("Succeeded", "Unknown")),
         ("cert-manager.io", "Certificate", condition("Ready", "True")),
         ("ceph.rook.io", "CephCluster", json!({"phase": "Running"})),
@@ -70,16 +72,16 @@ async fn kubernetes_what_ran_to_its_end_does_not_run_again() {
         assert_eq!(server.has(path).await, !is_over, "{name}");
         assert_eq!(note(&report, name).contains("already finished"), is_over, "{name}");
     }
-    // A copy would run as well.
+    // A copy would also run again, so it is skipped.
     let copy = ["-n", "shop", "--map-namespace", "shop=yard"];
     let report = restore(&agent, &server, &copy).await.success().json();
     assert_eq!(outcome(&report, "tekton.dev/PipelineRun/yard/one"), "skipped");
 
-    // Whoever wants all of a namespace does not ask for a run.
+    // Including an entire namespace does not select finished runs.
     let report = restore(&agent, &server, &["--include", "*/*/shop/**"]).await.success().json();
     assert_eq!(outcome(&report, &paths[0].1), "skipped");
 
-    // Whoever wants to have one gets it with what it says of itself.
+    // An explicitly included run is restored with its status.
     for (path, name, status) in &paths[..2] {
         let report = restore(&agent, &server, &["--include", name]).await.success().json();
         assert_eq!(outcome(&report, name), "created", "{}", note(&report, name));

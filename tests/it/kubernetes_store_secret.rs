@@ -1,5 +1,5 @@
-//! The cluster's KEK in a Secret of a real API server: it outlives the agent's volume, and what becomes of it
-//! when somebody loses or rotates it is what becomes of a file.
+//! Tests storing the cluster key in a Secret on a real API server. The key outlives the agent's
+//! volume, and loss and rotation are handled as they are for a key file.
 
 use std::path::{Path, PathBuf};
 
@@ -18,7 +18,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// What the Secret holds under a key.
+/// Returns the decoded value of `key` in the Secret.
 async fn held(server: &KubeServer, key: &str) -> Option<String> {
     let secret = server.get(SECRET).await;
     let value = secret["data"][key].as_str()?;
@@ -26,7 +26,8 @@ async fn held(server: &KubeServer, key: &str) -> Option<String> {
     Some(String::from_utf8(bytes).expect("a key file is text"))
 }
 
-/// The paths of a point's items, opened with the KEK that the Secret has now.
+/// Returns the item paths of a backup, decrypted with the cluster key that is currently in the
+/// Secret.
 async fn items(agent: &Agent, fleet: &Fleet, server: &KubeServer, point: u64) -> Vec<String> {
     let file = fleet.scratch("kek").join("kek.key");
     std::fs::write(&file, held(server, "kek.key").await.expect("a KEK")).expect("a file");
@@ -36,7 +37,7 @@ async fn items(agent: &Agent, fleet: &Fleet, server: &KubeServer, point: u64) ->
     items.iter().map(|item| item["path"].as_str().expect("a path").to_owned()).collect()
 }
 
-/// Gives the agent's account the rights that the program prints for this config.
+/// Applies the RBAC objects that `agent rbac` prints for this config.
 async fn grant(server: &KubeServer, config: &str, kubeconfig: &Path, directory: &Path) {
     let file: PathBuf = directory.join("rights.toml");
     std::fs::write(&file, config).expect("a file");
@@ -46,7 +47,7 @@ async fn grant(server: &KubeServer, config: &str, kubeconfig: &Path, directory: 
     for object in printed["objects"].as_array().expect("objects") {
         apply(server, object).await;
     }
-    // The server's authorizer hears of new rights by a watch.
+    // The API server's authorizer picks up new permissions asynchronously, through a watch.
     let client = server.client_with(kubeconfig).await;
     until("the rights count", async || {
         let request = http::Request::get(SECRET).body(Vec::new()).expect("a request");
@@ -84,7 +85,7 @@ async fn kubernetes_store_secret_outlives_the_agents_volume_and_is_made_anew_whe
     assert!(taken.iter().any(|path| path == "core/Namespace/strongroom"), "{taken:?}");
     assert!(!taken.iter().any(|path| path.contains("store-secret")), "no object: {taken:?}");
 
-    // Deleted by somebody: made anew, and it opens what was there before.
+    // A deleted Secret is recreated with a new key, which also decrypts the earlier backups.
     server.delete(SECRET).await;
     assert_eq!(agent.backup().await, 2);
     let second = held(&server, "kek.key").await.expect("made by the agent");
@@ -93,7 +94,7 @@ async fn kubernetes_store_secret_outlives_the_agents_volume_and_is_made_anew_whe
     assert!(found.to_string().contains("store-secret-created"), "{found}");
     assert_eq!(items(&agent, &fleet, &server, 1).await, taken);
 
-    // Rotated by an operator.
+    // A user rotates the key.
     agent.cli.json(&["cluster", "rotate-kek", &agent.cluster]).await;
     until("it is rotated", async || {
         agent.backup().await;
@@ -102,7 +103,7 @@ async fn kubernetes_store_secret_outlives_the_agents_volume_and_is_made_anew_whe
     })
     .await;
 
-    // The pod moves to another node, and its volume is gone: only its config is left.
+    // Simulate a pod that moves to another node and loses its volume. Only the config remains.
     agent.kill();
     let config = std::fs::read(agent.config()).expect("its config");
     std::fs::remove_dir_all(agent.directory()).expect("removed");

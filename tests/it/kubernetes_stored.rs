@@ -1,4 +1,5 @@
-//! Objects of a kind whose definition stores another version than they were written in.
+//! Tests backup and restore of custom resources that were written before their CRD's storage
+//! version changed.
 
 use serde_json::{Value, json};
 use tests::wait::until;
@@ -10,7 +11,8 @@ use crate::kubernetes_restore::{note, outcome, restore};
 const TANKS: &str = "/apis/up.example";
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
-/// A definition with these versions, each with a field that only it has; the last one is stored.
+/// Builds a CRD with the given versions, each with a field of its own. The last one is the storage
+/// version.
 fn definition(versions: &[(&str, &str)]) -> Value {
     let version = |place: usize, (name, field): &(&str, &str)| {
         let text = json!({"type": "string"});
@@ -34,7 +36,7 @@ async fn make(server: &KubeServer, version: &str, name: &str, field: &str) {
     until("its version is served", async || server.ask("POST", &all, Some(&tank)).await.ok()).await;
 }
 
-/// What the newest point has of a tank.
+/// Returns the `spec` of a `Tank` in the latest backup.
 async fn kept(agent: &Agent, name: &str) -> Value {
     let files = tempfile::tempdir().expect("a directory can be made").keep().join("files");
     let _ = agent.restore(&["--include", "Tank"], &files).await.success();
@@ -53,7 +55,7 @@ async fn kubernetes_fields_of_an_earlier_stored_version_are_kept() {
     let fleet = Shared::fleet().await;
     let tables = source(&server, "admin", "");
     let agent = Agent::enrol_with(&fleet, fleet.cluster(), &directory, &tables).await;
-    // One that follows the cluster hears of the other version.
+    // An agent that watches the cluster must notice the new version.
     let followed = tempfile::tempdir().expect("a directory can be made").keep();
     let tables = tables.replace("on_change = false", "on_change = true");
     let follower =
@@ -81,7 +83,8 @@ async fn kubernetes_fields_of_an_earlier_stored_version_are_kept() {
         .await;
     }
 
-    // Where it stores v2 the server takes no field that only v1 has; that is told.
+    // With v2 as the storage version, the API server drops fields that exist only in v1. The
+    // restore reports this.
     server.delete(&format!("{TANKS}/v1/namespaces/default/tanks/first")).await;
     let report = restore(&agent, &server, &[]).await.json();
     let name = "up.example/Tank/default/first";

@@ -1,5 +1,6 @@
-//! Reading a cluster on its bad days: throttled, with versions that are too old, with kinds that
-//! cannot be read. What the real server does not do at will, a proxy in front of it does.
+//! Tests Kubernetes backup and restore under API server faults: throttling, expired resource
+//! versions and unreadable kinds. A proxy injects the faults that the real server cannot produce on
+//! demand.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,8 +15,8 @@ use crate::kubernetes_restore::{note, outcome, restore, restore_by};
 
 const SHOP: &str = "/api/v1/namespaces/shop";
 
-/// A fleet, a server with the namespace `shop`, a proxy in front of it, and an agent that reads
-/// through the proxy.
+/// Starts a fleet, an API server with the namespace `shop`, a proxy in front of it, and an agent
+/// that connects through the proxy.
 async fn world(test: &str, more: &str) -> Option<(Shared, KubeServer, KubeProxy, Agent)> {
     let directory = tempfile::tempdir().expect("a directory can be made").keep();
     let server = KubeServer::start(test, &directory).await?;
@@ -38,14 +39,14 @@ async fn holds(agent: &Agent, path: &str) -> bool {
     newest(agent).await > 0 && items(agent).await.iter().any(|(item, _)| item == path)
 }
 
-/// What the newest point's proof says.
+/// Returns the latest backup's JSON listing, which includes its status.
 async fn proof(agent: &Agent) -> String {
     let listed =
         agent.cli.json(&["backup", "list", "--cluster", &agent.cluster, "--limit", "1"]).await;
     listed.to_string()
 }
 
-/// A ConfigMap and a Secret with everything that such objects may have, in the namespace `shop`.
+/// Creates a ConfigMap and a Secret in the namespace `shop` that use all optional fields.
 pub(crate) async fn create_rich(server: &KubeServer) {
     let metadata = json!({"name": "rich", "labels": {"app": "web", "none": ""},
         "annotations": {"note": "é <&> \u{2028} \u{1}"}, "finalizers": ["example.com/kept"],
@@ -66,7 +67,7 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     let Some((_fleet, server, proxy, agent)) = world(test, "on_change = false\n").await else {
         return;
     };
-    // More than a first page.
+    // Create more objects than fit on the first page.
     for number in 0..150 {
         let object = map(&format!("map-{number}"), "1");
         server.create(&format!("{SHOP}/configmaps"), &object).await;
@@ -82,14 +83,14 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     let lists = proxy.seen(&["GET", "/configmaps?"]);
     assert_eq!(lists.len(), 3, "one page, the expired one, and anew: {lists:?}");
 
-    // Throttled, as by priority and fairness: it waits, and misses nothing.
+    // When throttled, as by API Priority and Fairness, the agent waits and misses no objects.
     let busy = Value::from("Too many requests, please try again later.\n");
     proxy.add(&["GET", "/namespaces/kube-system"], 3, Fault::Refuse(429, busy.clone()));
     proxy.add(&["GET", "/configmaps?"], 3, Fault::Refuse(429, busy.clone()));
     proxy.add(&["GET /apis"], 2, Fault::Refuse(429, busy));
     let begun = Instant::now();
     assert_eq!(agent.backup().await, 2);
-    // The first and the last of these are asked for at once.
+    // The first and last of the throttled requests run concurrently.
     assert!(
         begun.elapsed() >= Duration::from_secs(6),
         "six times in a row it was to wait a second"
@@ -97,7 +98,7 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     assert!(!proof(&agent).await.contains("unproved"));
     assert_eq!(maps(&items(&agent).await), 150);
 
-    // As a server answers that does not know how to tell everything at once.
+    // Simulate a server that does not support aggregated discovery.
     proxy.forget(http::header::ACCEPT);
     let before = items(&agent).await;
     assert_eq!(agent.backup().await, 3);
@@ -108,7 +109,7 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     assert_eq!(points[0]["added_bytes"], 0, "in JSON an object is not what it was in binary form");
     assert!(!proxy.seen(&["GET /apis/apps/v1"]).is_empty(), "it was told at once");
 
-    // Served, and not found: nobody knows whether it has objects.
+    // A kind is advertised but returns 404, so it is unknown whether it has objects.
     let missing = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": "the server could not find the requested resource", "reason": "NotFound",
         "details": {}, "code": 404});
@@ -120,8 +121,9 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     assert!(skipped.contains("batch/CronJob (the API server advertises"), "{skipped}");
     assert!(proof(&agent).await.contains("unproved"));
 
-    // A kind that a webhook converts is read as it is stored, whether that runs or not; where objects are stored in two versions, it
-    // has its own line, and all else is there.
+    // A kind with a conversion webhook is read in its storage version, whether or not the webhook
+    // is running. If objects are stored in two versions, the kind is reported as skipped and
+    // everything else is backed up.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     let mut definition = crate::kubernetes_change::definition();
     server.create(definitions, &definition).await;
@@ -138,7 +140,7 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     newer["name"] = json!("v2");
     newer["storage"] = json!(false);
     definition["spec"]["versions"].as_array_mut().expect("versions").push(newer);
-    // Nobody listens there.
+    // Nothing listens on this port.
     let nowhere = tests::ports::Port::reserve();
     definition["spec"]["conversion"] = json!({"strategy": "Webhook", "webhook": {
         "conversionReviewVersions": ["v1"],
@@ -154,7 +156,8 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     })
     .await;
     assert_eq!(proxy.seen(&["GET /apis/example.com/v2/boats"]), [""; 0], "it was to be converted");
-    // Gone with its kind, it comes back in that version: the other would have to be converted.
+    // After its CRD is deleted, the object is restored in the same version, because the other would
+    // need conversion.
     server.delete(&path).await;
     until("the kind is gone", async || server.ask("GET", &path, None).await.err()).await;
     let chosen = ["--include", "apiextensions.k8s.io/**", "--include", "example.com/**"];
@@ -177,7 +180,7 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     assert_eq!(skipped.lines().count(), 1, "{skipped}");
     assert_eq!(maps(&items(&agent).await), 150);
 
-    // An aggregated API whose server is down: its objects are not gone, nobody knows of them.
+    // The server of an aggregated API is down. Its objects count as unknown, not as deleted.
     server.create("/apis/apiregistration.k8s.io/v1/apiservices", &unanswered()).await;
     until("the group is named", async || {
         let done = agent.try_backup().await;
@@ -187,7 +190,7 @@ async fn kubernetes_expired_tokens_and_throttling_are_overcome_and_what_cannot_b
     .await;
     server.delete("/apis/apiregistration.k8s.io/v1/apiservices/v1.fleet.test").await;
 
-    // A token that is no good any more: clear, and what is there stays as it was.
+    // An invalid token causes a clear error and creates no backup.
     let refused = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": "Unauthorized", "reason": "Unauthorized", "code": 401});
     let before = newest(&agent).await;
@@ -220,7 +223,7 @@ async fn kubernetes_a_kind_that_vanishes_while_it_is_read_is_named_and_the_rest_
         }
     };
     let skipped = || std::fs::read_to_string(agent.directory().join("skipped.txt"));
-    // A backup, and the definition is deleted while a request of it is under way.
+    // Runs a backup and deletes the CRD while the given request is in flight.
     let backup_without = async |request: &[&str]| {
         let go_on = Arc::new(Notify::new());
         proxy.add(request, 1, Fault::Held(go_on.clone()));
@@ -234,7 +237,7 @@ async fn kubernetes_a_kind_that_vanishes_while_it_is_read_is_named_and_the_rest_
         tokio::join!(agent.try_backup(), deletion).0
     };
 
-    // Between the question which kinds there are and the list of this one.
+    // Delete the CRD between discovery and the list request.
     launch(1).await;
     let done = backup_without(&["GET", "/boats?"]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "PARTIAL"), "{}", done.stderr);
@@ -244,11 +247,12 @@ async fn kubernetes_a_kind_that_vanishes_while_it_is_read_is_named_and_the_rest_
     assert_eq!(lines.lines().count(), 1, "{lines}");
     assert!(proof(&agent).await.contains("unproved"));
     assert!(holds(&agent, "core/ConfigMap/shop/fine").await);
-    // Without it the cluster is whole.
+    // The next backup no longer discovers the kind and is complete.
     assert_eq!(agent.backup().await, 2);
     assert!(!proof(&agent).await.contains("unproved"));
 
-    // Between the list and the reading of what is more than memory holds: the rest has no content.
+    // Delete the CRD between the list request and the separate reads of the objects that did not
+    // fit in memory. Those objects are skipped.
     launch(20).await;
     let whale = Fault::Replace("a whale".to_owned(), "x".repeat(2 << 20));
     proxy.add(&["GET", "/boats?"], 1, whale);
@@ -279,7 +283,8 @@ async fn kubernetes_watches_go_on_where_they_were_and_begin_anew_where_that_is_t
     })
     .await;
 
-    // Bookmarks: what this watch does not tell moves it on all the same. It is short from now on.
+    // Bookmarks advance the watch past events that it filters out. Use a short watch timeout from
+    // here on.
     proxy.rewrite("timeoutSeconds=110", "timeoutSeconds=5");
     proxy.cut();
     let other = server.create(&maps, &map("not-kept", "1")).await;
@@ -297,7 +302,8 @@ async fn kubernetes_watches_go_on_where_they_were_and_begin_anew_where_that_is_t
     .await;
     assert_eq!(proxy.seen(&["GET", "/configmaps?", "limit=100"]).len(), lists, "it listed again");
 
-    // A server that is behind what it said: its store was put back, and no watch tells of what came back.
+    // The server reports an older resource version, as after a restore of its storage. A watch
+    // would not report the restored objects.
     let behind = json!({"kind": "PartialObjectMetadataList", "apiVersion": "meta.k8s.io/v1",
         "metadata": {"resourceVersion": "1"}, "items": []});
     proxy.add(&["GET", "/configmaps?", "limit=1"], 1, Fault::Refuse(200, behind));
@@ -307,7 +313,7 @@ async fn kubernetes_watches_go_on_where_they_were_and_begin_anew_where_that_is_t
     })
     .await;
 
-    // Too old: what happened meanwhile, a deletion too, is found by a new list.
+    // The watch has expired. A new list finds the changes since then, including a deletion.
     proxy.add(&["GET", "/configmaps?", "watch=true"], 1, Fault::ExpiredWatch);
     proxy.cut();
     server.delete(&format!("{maps}/first")).await;
@@ -319,8 +325,8 @@ async fn kubernetes_watches_go_on_where_they_were_and_begin_anew_where_that_is_t
     .await;
     assert!(proxy.seen(&["GET", "/configmaps?", "limit=100"]).len() > lists + 1);
 
-    // Definitions need not have the labels that are followed: new kinds are heard of all the same, and
-    // groups that nobody answers for.
+    // New kinds and unavailable API groups are detected even if their CRDs and APIServices do not
+    // match the label selector.
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
     server.create(definitions, &crate::kubernetes_change::definition()).await;
     let boat = json!({"apiVersion": "example.com/v1", "kind": "Boat",
@@ -342,7 +348,7 @@ async fn kubernetes_watches_go_on_where_they_were_and_begin_anew_where_that_is_t
     .await;
 }
 
-/// An aggregated API whose server is down.
+/// Builds an APIService whose server is down.
 fn unanswered() -> Value {
     json!({"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService",
         "metadata": {"name": "v1.fleet.test"}, "spec": {"group": "fleet.test", "version": "v1",
@@ -361,7 +367,7 @@ async fn kubernetes_a_cluster_that_is_not_heard_of_is_not_proved_and_is_connecte
     })
     .await;
 
-    // Its token ends: watches are not begun again.
+    // The token expires, so the watches cannot reconnect.
     let refused = json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Failure",
         "message": "Unauthorized", "reason": "Unauthorized", "code": 401});
     proxy.add(&["GET"], usize::MAX, Fault::Refuse(401, refused));
@@ -375,7 +381,7 @@ async fn kubernetes_a_cluster_that_is_not_heard_of_is_not_proved_and_is_connecte
     .await;
     assert_eq!(newest(&agent).await, before, "a point of what nobody could read");
 
-    // Renewed, in the same file.
+    // Renew the credentials in the same kubeconfig file.
     let renewed = KubeProxy::start(&server).await;
     assert_eq!(renewed.kubeconfig(), proxy.kubeconfig_path());
     until_in(Duration::from_secs(60), "it is followed again", async || {
@@ -399,10 +405,10 @@ async fn kubernetes_what_a_server_refuses_is_named_and_the_rest_is_restored() {
     for name in ["big", "denied", "fine"] {
         server.create(&maps, &map(name, &format!("text of {name}"))).await;
     }
-    // Bytes that are no text in any encoding.
+    // These bytes are not valid text.
     let secret = json!({"metadata": {"name": "noise"}, "data": {"bytes": "/wD+gMM="}});
     server.create(&format!("{SHOP}/secrets"), &secret).await;
-    // From a cluster that lets more in than others do.
+    // Simulate a source cluster that accepts larger objects than the target does.
     let big = "x".repeat(2 << 20);
     proxy.add(&["GET", "/configmaps?"], 1, Fault::Replace("text of big".to_owned(), big));
     assert_eq!(agent.backup().await, 1);
@@ -425,7 +431,7 @@ async fn kubernetes_what_a_server_refuses_is_named_and_the_rest_is_restored() {
         refused.filter(|(_, words)| words.contains("not for this cluster"))
     })
     .await;
-    // The server tries it, and its webhooks are asked.
+    // A dry run happens on the server and calls the admission webhooks.
     let tried = crate::kubernetes_restore::restore(&agent, &server, &["-n", "shop", "--dry-run"]);
     let tried = tried.await.success().json();
     let denied = "core/ConfigMap/shop/denied";
@@ -450,8 +456,8 @@ async fn kubernetes_what_a_server_refuses_is_named_and_the_rest_is_restored() {
     }
     assert_eq!(server.get(&format!("{SHOP}/secrets/noise")).await["data"], secret["data"]);
 
-    // More than is held in memory is read again object by object; where the server stops answering, it
-    // is not asked for each of them, and nothing half read is a point.
+    // Objects that do not fit in memory are read again one at a time. If the server stops
+    // responding, the agent does not request the rest and commits no partial backup.
     for number in 0..30 {
         server.create(&maps, &map(&format!("whale-{number}"), "a whale")).await;
     }
@@ -493,7 +499,8 @@ async fn kubernetes_a_restore_reports_what_cannot_be_read_and_what_is_not_equal_
             "message": message, "reason": "Forbidden", "details": {}, "code": 403});
         Fault::Refuse(403, body)
     };
-    // One kind cannot be read at all, one not after it was written, one is changed by somebody.
+    // One object cannot be read at all, one cannot be read back after the write, and one is changed
+    // by another client.
     proxy.add(&["GET", "/serviceaccounts/robot"], 1, forbidden("serviceaccounts"));
     proxy.add_after(1, &["GET", "/secrets/db"], 1, forbidden("secrets"));
     let other = Fault::Replace("as it was".to_owned(), "as somebody likes it".to_owned());
@@ -512,14 +519,14 @@ async fn kubernetes_a_restore_reports_what_cannot_be_read_and_what_is_not_equal_
     }
     assert_eq!(server.get(&format!("{SHOP}/secrets/db")).await["data"]["password"], "eA==");
 
-    // All is there, and one is not what the point says.
+    // All objects are written, but one differs from the backup.
     server.delete(&format!("{SHOP}/configmaps/app")).await;
     proxy.add_after(1, &["GET", "/configmaps/app"], 1, other);
     let done = restore_by(&agent, &kubeconfig, &["-n", "shop"]).await;
     assert_eq!((done.exit, done.error().0.as_str()), (6, "NOT_EQUAL"), "{}", done.stderr);
     assert_eq!(outcome(&done.json(), "core/ServiceAccount/shop/robot"), "created");
 
-    // Somebody deletes what was just made.
+    // Another client deletes the object right after it is created.
     server.delete(&format!("{SHOP}/configmaps/app")).await;
     let ending = r#""name":"app","deletionTimestamp":"2026-12-20T00:00:00Z""#.to_owned();
     let ending = Fault::Replace(r#""name":"app""#.to_owned(), ending);
@@ -530,7 +537,8 @@ async fn kubernetes_a_restore_reports_what_cannot_be_read_and_what_is_not_equal_
     let _ = restore_by(&agent, &kubeconfig, &["-n", "shop"]).await.success();
 }
 
-/// The status of a workload in trouble is written all the time; what people wrote is as it was planned.
+/// The status of a failing workload changes constantly. That is not a conflict as long as the spec
+/// is the one that the restore planned against.
 #[tokio::test]
 async fn kubernetes_a_status_that_moves_does_not_keep_an_object_from_being_restored() {
     let test = "kubernetes_a_status_that_moves_*";

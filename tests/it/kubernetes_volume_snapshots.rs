@@ -1,4 +1,5 @@
-//! Snapshots of volumes, which lie in the storage. Their controller is played by the test.
+//! Tests restoring CSI `VolumeSnapshot` objects, whose data stays in the storage backend. The test
+//! acts as the snapshot controller.
 
 use serde_json::{Value, json};
 use tests::KubeServer;
@@ -18,7 +19,8 @@ fn definition(kind: &str, plural: &str, scope: &str) -> Value {
                 "schema": {"openAPIV3Schema": {"type": "object", "x-kubernetes-preserve-unknown-fields": true}}}]}})
 }
 
-/// What people ask for, and what its controller and the storage's driver make of it.
+/// Creates a `VolumeSnapshot`, and the `VolumeSnapshotContent` that the controller and CSI driver
+/// would create for it. Returns the API paths of both.
 async fn take(server: &KubeServer, name: &str) -> (String, String) {
     let snapshot = json!({"apiVersion": "snapshot.storage.k8s.io/v1", "kind": "VolumeSnapshot",
         "metadata": {"name": name}, "spec": {"source": {"persistentVolumeClaimName": "data"}}});
@@ -70,7 +72,7 @@ async fn kubernetes_snapshots_of_volumes_come_back_as_the_storage_has_them() {
         };
         format!("snapshot.storage.k8s.io/{kind}/{namespace}{name}")
     };
-    // The content belongs to no namespace, and comes with what names it.
+    // The content object is cluster-scoped, and is restored with the snapshot that refers to it.
     let report = restore(&agent, &server, &["-n", "shop"]).await.success().json();
     for path in [&lost, &lost_content] {
         assert_eq!(outcome(&report, &of(path)), "created", "{}", note(&report, &of(path)));
@@ -81,13 +83,14 @@ async fn kubernetes_snapshots_of_volumes_come_back_as_the_storage_has_them() {
     let mut content = server.get(&lost_content).await;
     assert_eq!(content["spec"]["source"], json!({"snapshotHandle": "snap-of-lost"}));
     assert_eq!(content["spec"]["volumeSnapshotRef"], json!({"namespace": "shop", "name": "lost"}));
-    // Its content stayed in the storage, and is of the one that is gone.
+    // This snapshot's content object still exists and is bound to the deleted snapshot.
     assert_eq!(outcome(&report, &of(&bound)), "skipped");
     let words = note(&report, &of(&bound));
     assert!(words.contains("set its deletionPolicy to Retain"), "{words}");
     assert!(!server.has(&bound).await);
 
-    // The controller binds them; all is as it should be, and what was never lost is as it was.
+    // Once the controller has bound the restored objects, they are unchanged, as is the snapshot
+    // that was never deleted.
     content["spec"]["volumeSnapshotRef"]["uid"] = there["metadata"]["uid"].clone();
     server.ask("PUT", &lost_content, Some(&content)).await.expect("it is bound");
     server.delete(&bound_content).await;

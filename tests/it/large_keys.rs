@@ -1,4 +1,4 @@
-//! Keys that are more than a key bundle takes.
+//! Tests source keys that exceed the size limit of a key bundle.
 
 use tests::{Agent, Shared};
 
@@ -7,7 +7,7 @@ async fn keys_beyond_a_key_bundle_stop_no_backup_and_come_back_as_secrets() {
     const LINE: &str = "a key, 16 bytes\n";
     let fleet = Shared::fleet().await;
     let source = fleet.scratch("source");
-    // All pieces are alike: they count as many, and little is sealed.
+    // The chunks are identical: each counts toward the limit, but little data has to be encrypted.
     let large = LINE.repeat(32 << 16);
     std::fs::write(source.join("a.key"), &large).expect("a file");
     let agent = Agent::enrol(&fleet, fleet.cluster(), &source, &["*.key"]).await;
@@ -18,7 +18,7 @@ async fn keys_beyond_a_key_bundle_stop_no_backup_and_come_back_as_secrets() {
     std::fs::write(source.join("c.key"), "hunter2\n").expect("a file");
     agent.backup().await;
     assert!(is_told().await);
-    // All are read at once, as after an upgrade.
+    // Read all keys in one run, as after an upgrade.
     let config = agent.config();
     agent.cli.json(&["backup", "now", "--full", "--config", config.to_str().expect("UTF-8")]).await;
 

@@ -1,4 +1,4 @@
-//! Label selectors for clusters, `cluster show`, `backup verify --all` and `status --watch`.
+//! Tests cluster label selectors, `cluster show`, `backup verify --all` and `status --watch`.
 
 use std::process::Stdio;
 use std::time::Duration;

@@ -1,5 +1,6 @@
-//! Loss of what a fleet or a cluster stands on, each time by the page for it, followed word by word: the
-//! bucket alone, one export and the shares, a workload cluster.
+//! Tests disaster recovery by running the documented runbooks verbatim: recovery from only the
+//! bucket, from one export and the shares, and after the loss of coordinators, a workload cluster
+//! or all admins.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -28,7 +29,7 @@ fn make_source(source: &Path) {
     std::fs::write(source.join("big"), noise(300_000, 41)).expect("made");
 }
 
-/// The word of what was printed that is a token.
+/// Returns the enrollment or join token in a command's output.
 fn token_in(printed: &str) -> String {
     let is_token = |word: &&str| {
         ["strongroom-enroll-", "strongroom-join-"].iter().any(|begin| word.starts_with(begin))
@@ -37,7 +38,7 @@ fn token_in(printed: &str) -> String {
     word.unwrap_or_else(|| panic!("no token in {printed}")).to_owned()
 }
 
-/// An agent that was enrolled: says what is backed up, and runs.
+/// An enrolled agent process with a directory source.
 struct Running {
     directory: PathBuf,
     _process: Process,
@@ -47,7 +48,7 @@ impl Running {
     async fn start(directory: &Path, source: &Path) -> Self {
         let config = directory.join("agent.toml");
         let made = std::fs::read_to_string(&config).expect("agent.toml");
-        // Tests count the points that they ask for.
+        // Disable the schedule, because the tests count the backups that they request.
         let mut said = made.replace("schedule = \"30 2 * * *\"", "schedule = \"never\"");
         assert_ne!(said, made);
         said += &format!(
@@ -80,7 +81,7 @@ impl Running {
     }
 }
 
-/// An agent that enrols in a fleet of one, and has a source.
+/// Enrolls and starts an agent that backs up `source`.
 async fn enrolled(fleet: &Founded, source: &Path) -> Running {
     let made = fleet.json(0, &["cluster", "enroll", "harbour"]).await;
     let token = made["token"].as_str().expect("a token");
@@ -89,7 +90,7 @@ async fn enrolled(fleet: &Founded, source: &Path) -> Running {
     Running::start(&directory, source).await
 }
 
-/// Three of the five shares that a founded fleet's key was split into.
+/// Returns the paths of three of the recovery key's five shares.
 fn shares(fleet: &Founded) -> [PathBuf; 3] {
     [2, 3, 5].map(|number| fleet.directory().join(format!("keys/share-{number}-of-5.txt")))
 }
@@ -133,7 +134,7 @@ async fn operations_the_bucket_alone_brings_the_fleet_back() {
         status["last_good"]["log_index"].as_u64().is_some_and(|index| index > committed)
     })
     .await;
-    // The newest backup is in no snapshot.
+    // Take a backup that is not in any coordinator snapshot.
     let snapshot_names = s3.objects("snapshots");
     std::fs::write(source.join("app.yaml"), "replicas: 5\n").expect("written");
     assert_eq!(agent.backup().await["sequence"], 2);
@@ -177,8 +178,8 @@ async fn operations_the_bucket_alone_brings_the_fleet_back() {
     assert_same(&expected, &Tree::read(&out));
 }
 
-/// First one disk, then all but one coordinator: each time new ones take their places, and with them what
-/// the fleet's configs have in common.
+/// Loses one disk, then all coordinators but one. Each time, the replacements join and receive the
+/// fleet's shared settings.
 #[tokio::test]
 async fn operations_one_disk_is_lost_and_then_most_coordinators() {
     let mut fleet = Founded::prepare(three_hosts).await;
@@ -224,7 +225,7 @@ async fn operations_one_disk_is_lost_and_then_most_coordinators() {
     page.finish();
     assert_eq!(agent.backup().await["sequence"], 2);
 
-    // With its page the new one goes, and another with it.
+    // Dropping the runbook stops the new coordinator. Stop the others too.
     drop(page);
     fleet.hosts[1].kill();
     fleet.hosts[0].kill();
@@ -319,7 +320,7 @@ async fn operations_an_export_and_the_shares_are_enough_to_begin_again() {
     for directory in [&source, &lost, &host] {
         std::fs::remove_dir_all(directory).expect("all is gone");
     }
-    // The shares are on paper; the seed file is the test's alone.
+    // A real user would have only the shares, so remove the key files.
     std::fs::remove_file(fleet.directory().join("keys/recovery.key")).expect("removed");
     std::fs::remove_file(fleet.directory().join("keys/recovery.pub")).expect("removed");
 
@@ -363,7 +364,7 @@ async fn operations_no_admin_is_left_and_the_shares_let_one_in() {
     let config = fleet.hosts[0].directory().join("coordinator.toml");
     let (new, [one, two, three]) = (fleet.directory().join("new-admin"), shares(&fleet));
 
-    // A coordinator's files are not enough, with whatever other key.
+    // A coordinator's files with the shares of another recovery key are rejected.
     let keys = fleet.directory().join("other-keys");
     let _ = Cli::alone().run(&["key", "init", "--out", text(&keys)]).await.success();
     let mut arguments = vec!["operator", "recover", "--config", text(&config), "--dir", text(&new)];
@@ -371,7 +372,7 @@ async fn operations_no_admin_is_left_and_the_shares_let_one_in() {
     arguments.extend(others.iter().flat_map(|share| ["--share", text(share)]));
     let refused = Cli::alone().run(&arguments).await;
     refused.assert_refused("another key", Code::WrongKey, &["the fleet's recovery key"]);
-    // Nor is a certificate that is no coordinator's, with the right one.
+    // The correct shares are also rejected without a coordinator's certificate.
     let text_of = std::fs::read_to_string(&config).expect("readable");
     let other = fleet.hosts[0].directory().join("other.toml");
     let changed = text_of

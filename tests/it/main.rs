@@ -1,5 +1,5 @@
-//! Tests of the whole product: real processes, real files, real kills. One file per area; the
-//! harness is the library of this package. `tidy` needs no process.
+//! End-to-end tests that use real processes, files and kills, with one module per area. The test
+//! harness is this package's library. `tidy` starts no processes.
 
 mod access;
 mod advice;

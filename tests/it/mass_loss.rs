@@ -1,4 +1,5 @@
-//! Mass deletion and mass overwrite raise a finding that holds the last good backup, and `restore` names that backup.
+//! Tests that mass deletion and mass overwrite raise a finding that holds the last good backup, and
+//! that `restore` names that backup.
 
 use std::ops::Range;
 use std::path::Path;
@@ -55,7 +56,7 @@ async fn reinstall(agent: &mut Agent) {
     agent.start().await;
 }
 
-/// The open mass-loss findings, each with the backups that it holds.
+/// Returns the open mass-loss findings, each with the backups that it holds.
 async fn losses(agent: &Agent) -> Vec<(String, Vec<u64>)> {
     let findings = agent.findings().await;
     assert!(!findings.to_string().contains("plan-"), "invariant K1: {findings}");

@@ -1,4 +1,5 @@
-//! Coordinators come and go while the fleet works, and nothing acknowledged is lost.
+//! Tests Raft membership changes: adding and removing coordinators in a running fleet loses no
+//! acknowledged data.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -15,7 +16,7 @@ use tests::points::noise;
 
 use crate::restart::bundles_of;
 
-/// Asserts that this node serves every bundle of these points from its own disk.
+/// Asserts that `node` serves every bundle of these backups from its own disk.
 async fn assert_served(fleet: &Fleet, node: u64, points: &[v1::Point]) {
     let viewer = fleet.operator(Role::Viewer);
     for point in points {
@@ -31,7 +32,7 @@ fn ids(nodes: &[v1::NodeStatus], of: impl Fn(&v1::NodeStatus) -> bool) -> Vec<u6
     nodes.iter().filter(|node| of(node)).map(|node| node.node_id).collect()
 }
 
-/// Waits until a process has ended, and gives the end of its log.
+/// Waits for a node's process to exit and returns the tail of its log.
 async fn ended(fleet: &mut Fleet, node: u64) -> String {
     until(&format!("node {node} ends"), async || fleet.node_mut(node).ended()).await;
     let tail = fleet.node(node).log().tail();
@@ -45,7 +46,7 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let first = harbour.backup(&fleet.address(1), &[Content::file("a", &noise(200_000, 1))]).await;
 
-    // Somebody backs up all the time, through a node that stays.
+    // Take backups continuously through a node that remains a member.
     let address = fleet.address(3);
     let enough = Arc::new(AtomicBool::new(false));
     let stop = enough.clone();
@@ -68,7 +69,7 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
     assert_eq!(ids(&status.nodes, |node| node.voter), [1, 2, 3, 4, 5]);
     assert!(status.change.is_none());
 
-    // The one that leads is among those that go.
+    // The leader is one of the removed nodes.
     fleet.lead(1).await;
     for node in [1, 2] {
         let done = fleet.admin_cli().json(&["node", "remove", &node.to_string()]).await;
@@ -91,12 +92,12 @@ async fn membership_three_to_five_to_three_under_load_loses_nothing() {
         .await;
         assert_served(&fleet, node, &points).await;
     }
-    // With the old ones gone for good, one more may fail.
+    // After the removals, the fleet still tolerates the failure of one node.
     fleet.node_mut(4).kill();
     assert!([3, 5].contains(&fleet.leader().await));
     assert_served(&fleet, 5, &points).await;
 
-    // Removed nodes do not come back.
+    // A removed node cannot rejoin by restarting.
     fleet.node_mut(1).start();
     let last = ended(&mut fleet, 1).await;
     assert!(last.contains("`strongroom node add`"), "{last}");
@@ -131,13 +132,13 @@ async fn membership_a_wiped_node_comes_back_as_a_new_one() {
     let point = harbour.backup(&fleet.address(1), &contents).await;
     fleet.node_mut(3).kill();
     std::fs::remove_dir_all(fleet.node(3).data()).expect("the disk is lost");
-    // Under its old id it may not vote again.
+    // A wiped node must not vote again under its old ID.
     fleet.node_mut(3).start();
     let last = ended(&mut fleet, 3).await;
     assert!(last.contains("error[DAMAGED]") && last.contains("rejoin"), "{last}");
 
     let cli = fleet.admin_cli();
-    // Two voters of which both must have every bundle, until the new one is there.
+    // Until the replacement joins, there are two voters and both must store every bundle.
     let done = cli.json(&["node", "remove", "coordinator-3"]).await;
     assert_eq!(done["done"], true, "{done}");
     assert_eq!(fleet.add_node().await, 4);
@@ -159,14 +160,14 @@ async fn invariant_b1_a_node_votes_only_when_the_bundles_are_on_a_new_majority()
     let mut fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     harbour.backup(&fleet.address(1), &[Content::file("a", &noise(300_000, 7))]).await;
-    // With one of three away, its copies count, as they are on its disk; but of the bundles of
-    // this second point only two of four would have one.
+    // The stopped node's copies still count, because they are on its disk. The bundles of the
+    // second backup, however, would be on only two of four voters.
     fleet.leader().await;
     fleet.node_mut(3).kill();
     fleet.leader().await;
     harbour.backup(&fleet.address(1), &[Content::file("a", &noise(300_000, 8))]).await;
     let id = fleet.add_node().await;
-    // The newcomer is cut off before it can fetch anything.
+    // Kill the new node before it can fetch any bundles.
     fleet.node_mut(id).kill();
     let cli = fleet.admin_cli();
     let refused = cli.run(&["node", "promote", "4", "--wait", "3"]).await;
@@ -176,7 +177,8 @@ async fn invariant_b1_a_node_votes_only_when_the_bundles_are_on_a_new_majority()
     assert_eq!((change.voters, change.sealed), (vec![1, 2, 3, 4], false));
     assert!(change.bundles_waited_for > 0);
     assert_eq!(ids(&status.nodes, |node| node.voter), [1, 2, 3]);
-    // One change at a time; this one may be given up, or just needs its node.
+    // Only one change can run at a time. This one can be abandoned, or completes when its node
+    // returns.
     let refused = cli.run(&["node", "remove", "3", "--wait", "0"]).await;
     refused.assert_refused("a second change", Code::Conflict, &["another membership change"]);
     fleet.node_mut(id).start();
@@ -185,11 +187,11 @@ async fn invariant_b1_a_node_votes_only_when_the_bundles_are_on_a_new_majority()
         status.change.is_none() && ids(&status.nodes, |node| node.voter) == [1, 2, 3, 4]
     })
     .await;
-    // The fourth voter is what makes three of four.
+    // With one node down, the fourth voter completes the quorum of three.
     harbour.backup(&fleet.address(1), &[Content::file("a", &noise(1000, 9))]).await;
 }
 
-/// No bundle is waited for here: what it lacks is the log.
+/// The promotion waits only for log replication, because there are no bundles.
 #[tokio::test]
 async fn membership_a_newcomer_votes_only_when_it_has_caught_up() {
     let mut fleet = Fleet::start().await;
@@ -199,7 +201,7 @@ async fn membership_a_newcomer_votes_only_when_it_has_caught_up() {
     let promotion =
         tokio::spawn(async move { waiting.run(&["node", "promote", "4", "--wait", "3"]).await });
     until_so("it has begun", async || fleet.status(1).await.change.is_some()).await;
-    // Whoever waits for it goes on waiting without a majority.
+    // The CLI keeps waiting for the promotion when quorum is lost.
     for gone in [2, 3] {
         fleet.node_mut(gone).kill();
     }
@@ -223,7 +225,7 @@ async fn membership_a_newcomer_votes_only_when_it_has_caught_up() {
 
 #[tokio::test]
 async fn membership_a_change_that_no_majority_could_carry_waits_and_can_be_given_up() {
-    // Who was lost a moment ago seems to be there still.
+    // A node that has just failed still appears to be up.
     let mut fleet = Fleet::start_calm().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     harbour.backup(&fleet.address(1), &[Content::file("a", &noise(100_000, 7))]).await;
@@ -231,16 +233,17 @@ async fn membership_a_change_that_no_majority_could_carry_waits_and_can_be_given
     let [lost, mistaken] = Fleet::others(leader);
     fleet.node_mut(lost).kill();
     let cli = fleet.admin_cli();
-    // The wrong one: of {leader, lost} only one would be left to decide.
+    // Remove the wrong node: only one of the two remaining voters would be up, which is not a
+    // quorum.
     let refused = cli.run(&["node", "remove", &mistaken.to_string(), "--wait", "4"]).await;
     refused.assert_refused("the wrong node", Code::DeadlineExceeded, &["abandon-change"]);
     let done = cli.json(&["node", "abandon-change"]).await;
     assert_eq!(done["abandoned"], true);
     harbour.backup(&fleet.address(leader), &[Content::file("a", b"and on")]).await;
-    // The right one goes.
+    // Remove the failed node.
     let done = cli.json(&["node", "remove", &lost.to_string()]).await;
     assert_eq!(done["done"], true, "{done}");
-    // And finds out when it comes back, although nobody told it.
+    // The node was down during its removal, and learns of it when it restarts.
     fleet.node_mut(lost).start();
     let last = ended(&mut fleet, lost).await;
     assert!(last.contains("error[PERMISSION_DENIED]"), "{last}");
@@ -266,7 +269,7 @@ async fn membership_bad_input_is_refused_with_what_to_do() {
         let done = cli.run(arguments).await;
         done.assert_refused(&arguments.join(" "), code, parts);
     }
-    // Only admins change who belongs to the fleet.
+    // Only admins can change the membership.
     let operator = fleet.operator(Role::Operator);
     let request = v1::RemoveNodeRequest {
         write_id: Some(operator.write_id()),

@@ -1,6 +1,6 @@
-//! Every method against messages that nobody would send: fields of the right types and wrong lengths,
-//! numbers at their ends, parts left out. Each is answered with an error that has a code, or accepted; no
-//! coordinator falls over one.
+//! Sends randomly generated requests to the gRPC methods: well-typed fields with wrong lengths,
+//! extreme numbers and missing fields. Each request must succeed or fail with an error code, and no
+//! coordinator may crash.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -16,9 +16,9 @@ use proto_types::{ClusterId, Code};
 use tests::raw_codec::Raw;
 use tests::{Fleet, Party, RawCluster};
 
-/// Messages for each method and caller.
+/// Number of requests per method and caller.
 const TRIES: usize = 12;
-/// What an admin may really do to a fleet by a message that happens to be valid.
+/// Methods that are skipped because a request that happens to be valid would disrupt the fleet.
 const LEFT_OUT: [&str; 9] = [
     "AddNode",
     "PromoteNode",
@@ -31,7 +31,7 @@ const LEFT_OUT: [&str; 9] = [
     "ScrubNode",
 ];
 
-/// All messages of the schema by their full names.
+/// Returns all message types of the schema by fully qualified name.
 fn messages(schema: &FileDescriptorSet) -> BTreeMap<String, DescriptorProto> {
     let mut found = BTreeMap::new();
     for file in &schema.file {
@@ -153,7 +153,7 @@ async fn bad_input_messages_that_nobody_would_send_are_answered_by_every_method(
     for node in tests::fleet::NODES {
         assert!(!fleet.node(node).log().text().contains("panicked"), "node {node}");
     }
-    // And they go on.
+    // The coordinators still work afterward.
     cluster.become_another();
     cluster.open_session(&fleet.address(2)).await.expect("a session");
     cluster.backup(&fleet.address(2), &[tests::sealed::Content::file("a", b"kept")]).await;

@@ -1,4 +1,5 @@
-//! NeuVector as a source, in a real API server: what a point has, when it is proved, and the findings.
+//! Tests the NeuVector source against a real API server: backup contents, backup status and
+//! findings.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,11 +16,11 @@ use crate::vault::{
     assert_findings, back_up, enrol, item, open, proved, refused, restore, show, text,
 };
 
-/// What `docs/neuvector.md` lets the Kubernetes source take.
+/// The `include` patterns that `docs/neuvector.md` gives for the Kubernetes source.
 pub(crate) const OBJECTS: &str = "include = [\"neuvector.com/**\", \"CustomResourceDefinition\", \"core/Secret/neuvector/**\", \
                        \"core/ConfigMap/neuvector/**\"]\n";
 
-/// The table of a NeuVector, with new keys of a reader and of an admin.
+/// Returns the `[[sources]]` table for NeuVector, with new reader and admin API keys.
 pub(crate) async fn table(neuvector: &NeuVector) -> String {
     let (reader, admin) =
         (neuvector.key_file("reader", "reader").await, neuvector.key_file("admin", "admin").await);
@@ -28,7 +29,8 @@ pub(crate) async fn table(neuvector: &NeuVector) -> String {
     )
 }
 
-/// An agent of its objects and of it, with the rights that are printed and no others.
+/// Enrolls an agent that backs up NeuVector and its Kubernetes objects, with only the permissions
+/// that `agent rbac` prints.
 pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (Shared, Agent) {
     let tables = format!("{OBJECTS}{}{more}", table(neuvector).await);
     let (_, tables) =
@@ -41,7 +43,7 @@ pub(crate) async fn enrol_with(neuvector: &NeuVector, more: &str) -> (Shared, Ag
     (fleet, agent)
 }
 
-/// A restore into it by its cluster's admin.
+/// Runs `restore --to-neuvector` as the cluster admin.
 pub(crate) async fn back(neuvector: &NeuVector, agent: &Agent, point: u64, more: &[&str]) -> Done {
     restore(
         agent,
@@ -51,7 +53,7 @@ pub(crate) async fn back(neuvector: &NeuVector, agent: &Agent, point: u64, more:
     .await
 }
 
-/// Every field of every key, but for those that each import and login change.
+/// Returns the value of every configuration key, without the fields that imports and logins change.
 pub(crate) async fn state(neuvector: &NeuVector) -> BTreeMap<String, Value> {
     let value = |(key, text): (String, String)| {
         let mut value: Value = serde_json::from_str(&text).expect("JSON");
@@ -65,7 +67,8 @@ pub(crate) async fn state(neuvector: &NeuVector) -> BTreeMap<String, Value> {
     neuvector.controller().await.pairs().into_iter().map(value).collect()
 }
 
-/// Changes the value of a key behind everybody's back.
+/// Changes a key directly in the controller's store, bypassing the REST API. Setting it to `Null`
+/// removes the key.
 pub(crate) async fn change(neuvector: &NeuVector, key: &str, change: impl FnOnce(&mut Value)) {
     let (controller, key) = (neuvector.controller().await, format!("object/config/{key}"));
     let mut value = controller
@@ -79,7 +82,7 @@ pub(crate) async fn change(neuvector: &NeuVector, key: &str, change: impl FnOnce
     }
 }
 
-/// The message of a finding that stands.
+/// Returns the open finding of the given kind, if there is one.
 pub(crate) async fn found(agent: &Agent, kind: &str) -> Option<Value> {
     agent.findings().await.as_array()?.iter().find(|finding| finding["kind"] == kind).cloned()
 }
@@ -158,7 +161,7 @@ async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_aga
         assert!(said.starts_with(proof), "{fault:?}: {said}");
         assert_eq!(exports(&neuvector).await - before, taken, "{fault:?}");
         assert_findings(&agent, &[&advice[..], finding.as_slice()].concat()).await;
-        // What was left out was not deleted.
+        // Keys that are missing from an incomplete export are not treated as deleted.
         let shown = show(&agent, point).await;
         for path in ["group/quay-web", "registry/quay-hub", "policy/default/rule/3"] {
             assert!(!item(&shown, &format!("object/config/{path}")).is_null(), "{fault:?}: {path}");
@@ -176,7 +179,7 @@ async fn neuvector_points_are_proved_by_a_reader_and_short_exports_are_taken_aga
     .await;
     assert!(history.success().stdout.contains("--to-neuvector"));
 
-    // Whoever has the address and another certificate gets no key.
+    // The API key is not sent to a server whose certificate differs from the pinned one.
     let other = Identity::new().certificate;
     let pinned =
         secret("neuvector-controller-secret", [("ssl-cert.pem".to_owned(), other.as_bytes())]);
@@ -233,7 +236,7 @@ async fn neuvector_troubles_of_the_store_secret_and_of_the_admins_key_are_told()
     neuvector.put_keys(&rotated).await;
     told("proved", &[]).await;
 
-    // Deleted, and made anew: the points keep the one that opens them.
+    // The Secret is deleted and recreated. Backups keep the version that decrypts their fields.
     neuvector.server.delete(STORE_SECRET).await;
     told("unproved the store Secret was deleted", &["secret-deleted"]).await;
     neuvector.put_keys(&with(1, vec![9; 32])).await;

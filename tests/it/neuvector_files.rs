@@ -1,5 +1,5 @@
-//! `strongroom neuvector` on files, with no fleet and no controller: on our own example, and on the real exports
-//! beside the repository.
+//! Tests the offline `strongroom neuvector` commands, without a fleet or a controller. The inputs
+//! are the example fixture and real exports stored next to the repository.
 
 use std::collections::BTreeMap;
 use std::io::{Read, Write};
@@ -37,7 +37,7 @@ fn unpacked(file: &Path) -> String {
     text
 }
 
-/// The verb in a directory.
+/// Runs a `strongroom neuvector` command in `directory`.
 async fn run(directory: &Path, arguments: &str) -> Done {
     let mut command = Cli::alone()
         .command(&[&["neuvector"], &*arguments.split(' ').collect::<Vec<_>>()].concat());
@@ -52,7 +52,7 @@ async fn shown(directory: &Path, arguments: &str) -> String {
     Cli::finish(command).await.success().stdout
 }
 
-/// A directory with `nv.gz`, `keys`, and these files.
+/// Creates a temporary directory with `nv.gz`, `keys` and the given files.
 fn with(files: &[(&str, &[u8])]) -> tempfile::TempDir {
     let directory = tempfile::tempdir().expect("a directory can be made");
     let (export, keys) = (gzip(own("example.conf").as_bytes()), own("store-secret.yaml"));

@@ -1,5 +1,6 @@
-//! Every controller of a NeuVector has stopped, in a real API server: restored by a person, by the agent, through the
-//! volume, and into another cluster.
+//! Tests recovery after all NeuVector controllers have stopped, against a real API server: manual
+//! restore, automatic restore by the agent, restore through the persistent volume, and restore into
+//! another cluster.
 
 use std::time::Duration;
 
@@ -14,7 +15,8 @@ use crate::kubernetes::{account_with_rights, items};
 use crate::neuvector::{OBJECTS, back, change, enrol_with, found, state};
 use crate::vault::{enrol, proved, restore, text};
 
-/// Controllers count as stopped after 15 s, each start takes seconds, and two cores may be busy.
+/// Controllers count as stopped only after 15 s, each start takes seconds, and the test machine may
+/// be busy.
 const DEADLINE: Duration = Duration::from_secs(180);
 const INIT: &str = "/api/v1/namespaces/neuvector/configmaps/neuvector-init";
 
@@ -63,7 +65,8 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
     let (keys, (point, fourth)) = (neuvector.keys().await, moments.swap_remove(3));
     assert!(fourth.contains_key("group/crew-4") && !fourth.contains_key("group/crew-5"));
 
-    // All stop; the volume is wiped but for one file, and the Secret and the custom resources go, too.
+    // Stop all controllers, wipe the volume except for one file, and delete the Secret and the
+    // custom resources.
     let volume = fleet.scratch("volume");
     let files = volume.join("config/backup");
     std::fs::create_dir_all(&files).expect("a directory can be made");
@@ -88,12 +91,12 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
         "{empty}"
     );
     assert_ne!(neuvector.keys().await, keys);
-    // A real one that finds such a volume never makes these.
+    // A real controller that starts on such a volume never creates these keys.
     for key in ["compliance/profile/default", "vulnerability/profile/default"] {
         change(&neuvector, key, |value| *value = json!(null)).await;
     }
 
-    // With the rights that are printed for a restore, and no others.
+    // Restore with only the permissions that `agent rbac --restore` prints.
     let source = "include = [\"core/ConfigMap/none/none\"]\n[[sources]]\nkind = \"neuvector\"\napi_key_file = \"any\"\n";
     let (kubeconfig, _) =
         account_with_rights(server, &agent.cli, "restorer", source, &["--restore"]).await;
@@ -123,7 +126,7 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
         [port_of(&neuvector, "edge").await, port_of(&neuvector, "late").await],
         ["tcp/443", "tcp/22"]
     );
-    // The second is of nothing, and has it read those.
+    // The second import is empty. It makes the controller read the custom resources.
     assert_eq!(
         neuvector.controller().await.imports().iter().map(Vec::len).collect::<Vec<_>>(),
         [3, 0]
@@ -135,7 +138,7 @@ async fn operations_neuvector_lost_comes_back_to_the_fourth_of_ten_changes() {
     })
     .await;
 
-    // The same once more, through the volume.
+    // Repeat the restore through the volume.
     neuvector.scale(0).await;
     server.delete(STORE_SECRET).await;
     let admin = neuvector.admin();
@@ -181,7 +184,8 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
         until_so("the agent has looked", async || looks().await >= times).await;
     };
 
-    // Back at once, with a Secret of their own; and nobody can read whether they are empty.
+    // The controllers restart immediately with a new Secret, and the check for an empty
+    // configuration fails.
     server.delete(STORE_SECRET).await;
     server.delete(&format!("{RULES}/edge")).await;
     until_so("a point has the loss", async || {
@@ -191,13 +195,13 @@ async fn invariant_e1_a_neuvector_that_is_seen_to_be_empty_is_restored_by_the_ag
     neuvector.next(|next| next.faults = vec![Fault::EulaBroken(true)]);
     neuvector.kill().await;
     neuvector.await_start(2).await;
-    // The pauses between so many are longer than it waits at an empty one.
+    // Five checks take longer than the agent waits before it restores an empty controller.
     asked(5).await;
     assert!(
         !neuvector.controller().await.requests().iter().any(|request| request.starts_with("POST"))
     );
 
-    // The first import purges every user, and fails.
+    // The first import purges all users and then fails.
     neuvector.next(|next| next.faults = vec![Fault::ImportFailsAfter { pairs: 1 }]);
     neuvector.controller().await.fault(Fault::EulaBroken(false));
     let told = until_in(DEADLINE, "the restore is told", async || {
@@ -226,7 +230,7 @@ async fn invariant_e1_a_neuvector_that_only_looks_new_is_left_alone_by_the_agent
     else {
         return;
     };
-    // All sign on by another way: `admin` keeps the bootstrap password for good.
+    // All users log in by other means, so `admin` permanently keeps the bootstrap password.
     let (_fleet, agent) = enrol_with(&neuvector, "auto_restore = \"on_empty\"\n").await;
     change(&neuvector, "registry/theirs", |value| *value = json!({"name": "theirs"})).await;
     for key in ["apikey/reader", "apikey/admin"] {
@@ -295,7 +299,7 @@ async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_ther
         &["--into-cluster test", "SAML"],
     );
     let named = ["--into-cluster", "test"];
-    // Nobody can tell what is sealed under that one.
+    // The existing Secret has a different key, and it is unknown what data that key encrypts.
     back(&new, &agent, point, &named).await.assert_refused(
         "another key",
         Code::WrongKey,
@@ -319,7 +323,7 @@ async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_ther
     assert!(report["warnings"].to_string().contains("in another cluster"), "{report}");
     assert_eq!((state(&new).await, new.starts()), (then.clone(), 2));
 
-    // Somebody put the Secret under controllers that had begun with their own.
+    // The Secret was replaced after the controllers had started with one that they generated.
     let keys = new.keys().await;
     new.server.delete(STORE_SECRET).await;
     new.kill().await;
@@ -338,7 +342,7 @@ async fn neuvector_goes_into_another_cluster_only_by_name_and_its_secret_is_ther
     restore(&agent, point, &[&both[..], &named].concat()).await.success();
     assert!(new.starts() == 4 && new.outlives_a_restart().await);
 
-    // By a password, where no key is left.
+    // Authenticate with a password when no API key is left.
     for key in ["apikey/reader", "apikey/admin"] {
         change(&new, key, |value| *value = json!(null)).await;
     }

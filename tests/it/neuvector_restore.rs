@@ -1,4 +1,5 @@
-//! Back into a NeuVector that runs: a part in both ways, and the whole with what goes wrong in imports.
+//! Tests restoring into a running NeuVector: partial restores by import and through the REST API,
+//! and full restores with import faults.
 
 use counterpart::{Fault, State};
 use proto_types::Code;
@@ -33,7 +34,7 @@ async fn remove(neuvector: &NeuVector, keys: &[&str]) {
     }
 }
 
-/// A network rule that is newer than any point.
+/// Adds a network rule that is newer than every backup.
 async fn add_rule(neuvector: &NeuVector, id: u64) {
     let mut rule = state(neuvector).await["policy/default/rule/2"].clone();
     (rule["id"], rule["to"], rule["created_at"]) =
@@ -41,7 +42,8 @@ async fn add_rule(neuvector: &NeuVector, id: u64) {
     change(neuvector, &format!("policy/default/rule/{id}"), |value| *value = rule).await;
 }
 
-/// Deletes the group `quay-db` as NeuVector does, with its rules, and adds a rule before the others.
+/// Deletes the group `quay-db` and its rules, as NeuVector would, and adds a new rule at the top.
+/// Returns the deleted keys.
 async fn lose_group(neuvector: &NeuVector) -> Vec<String> {
     let mut lost: Vec<String> =
         state(neuvector).await.into_keys().filter(|key| key.ends_with("/quay-db")).collect();
@@ -75,7 +77,7 @@ async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer
     );
     assert!(neuvector.controller().await.has_session(&session));
 
-    // A list that is merged with a short export would put rules out of force.
+    // Merging the rule order with an incomplete export would disable rules.
     neuvector.controller().await.fault(missed(&["policy"], 4));
     part(&["--include", "group/quay-db"]).await.assert_refused(
         "short",
@@ -94,7 +96,7 @@ async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer
     assert!(!neuvector.controller().await.has_session(&session));
     assert_eq!(part(&["--include", "group/quay-db"]).await.success().json()["changed"], false);
 
-    // A rule that only moved, and one whose id went to another.
+    // One rule has only moved, and the ID of another was reused.
     set_order(&neuvector, ORDER, &[2, 9, 1, 3]).await;
     add_rule(&neuvector, 3).await;
     part(&["--include", "rules/1"]).await.assert_refused("moved", Code::Conflict, &["rule/1"]);
@@ -145,7 +147,7 @@ async fn neuvector_parts_come_back_to_the_byte_in_their_places_and_nothing_newer
     open(&agent, &[&undo[..], &OVERWRITE, &["--include", "server/ldap1"]].concat()).await.success();
     assert_eq!(state(&neuvector).await["server/ldap1"]["ldap"]["port"], 1);
 
-    // Sealed fields go only where they open.
+    // Encrypted fields are restored only if the live store Secret can decrypt them.
     let keys = neuvector.keys().await;
     neuvector.put_keys(&[(1, vec![7; 32])].into()).await;
     part(&[&chosen[..], &OVERWRITE].concat()).await.assert_refused(
@@ -193,7 +195,7 @@ async fn neuvector_parts_by_rest_keep_sessions_and_say_what_will_differ() {
     assert!(deny.len() == 2 && deny[0] == 1001, "{deny:?}");
     assert_eq!(now[&DENY.replace("1000", &deny[1].to_string())]["comment"], then[DENY]["comment"]);
     assert_eq!(now["group/quay-db"]["criteria"], then["group/quay-db"]["criteria"]);
-    // Given again, it makes no second rule.
+    // Repeating the restore creates no duplicate rules.
     assert_eq!(part(&chosen).await.success().json()["changed"], false);
     assert!(neuvector.controller().await.has_session(&session));
     assert!(neuvector.controller().await.imports().is_empty());
@@ -234,7 +236,7 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
     let keys = neuvector.keys().await;
     neuvector.put_keys(&[(1, vec![7; 32])].into()).await;
     whole(&OVERWRITE).await.assert_refused("other bytes", Code::WrongKey, &["key 1 of the live"]);
-    // A restore of the cluster's objects does not swap it either.
+    // A restore of the Kubernetes objects does not replace the store Secret either.
     let objects = ["--to-kubernetes", "--kubeconfig", text(&neuvector.admin())].map(str::to_owned);
     let objects: Vec<&str> = objects.iter().map(String::as_str).chain(OVERWRITE).collect();
     let report = restore(&agent, point, &objects).await.success().json();
@@ -266,7 +268,8 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
     }
     assert_eq!((neuvector.keys().await, neuvector.starts()), (more, 1));
 
-    // Who knows the reader's key alone is no restore that was cut off: no password is tried.
+    // A controller that still accepts the reader key was not purged by an interrupted restore, so
+    // no password is tried.
     let admin = state(&neuvector).await["apikey/admin"].clone();
     remove(&neuvector, &["apikey/admin"]).await;
     whole(&["--dry-run"]).await.assert_refused(
@@ -277,7 +280,7 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
     assert!(!neuvector.controller().await.requests().contains(&"POST /v1/auth".to_owned()));
     change(&neuvector, "apikey/admin", |key| *key = admin).await;
 
-    // The policy alone leaves users and registries as they are.
+    // Restoring a policy-only backup leaves users and registries unchanged.
     let tables = format!(
         "{}kubeconfig = {:?}\nsections = \"policy\"\n",
         table(&neuvector).await,
@@ -291,7 +294,8 @@ async fn neuvector_whole_is_imported_until_a_second_export_is_equal() {
     back(&neuvector, &of_policy, policy, &OVERWRITE).await.success();
     assert_eq!(state(&neuvector).await, then);
 
-    // Its API keys are others now: the point's open nothing, and one that is given does.
+    // The API keys have changed, so those in the backup are rejected. A key passed on the command
+    // line works.
     whole(&OVERWRITE).await.assert_refused(
         "shut",
         Code::PermissionDenied,

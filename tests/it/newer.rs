@@ -1,4 +1,5 @@
-//! Files of a newer program, after a way back to this one: each is called newer, and none is taken for damage and mended.
+//! Tests handling of files written by a newer version, as after a downgrade. They must be reported
+//! as newer, and never treated as damaged and repaired.
 
 use std::path::Path;
 
@@ -22,7 +23,7 @@ async fn newer_files_of_an_agent_stay_as_they_are() {
     let fleet = Shared::fleet().await;
     let mut agent = agent(&fleet).await;
     agent.kill();
-    // What it cannot do without stops it.
+    // The agent fails to start if a required file has a newer format.
     let kek = "strongroom-store-secret-v2\nkey 0123\n";
     let signing = "strongroom-signing-key-v2\nseed 0123\n";
     let notes = r#"{"version":2,"more":[]}"#;
@@ -35,7 +36,7 @@ async fn newer_files_of_an_agent_stay_as_they_are() {
         assert_eq!(std::fs::read_to_string(&path).expect("it is there"), newer);
         std::fs::write(&path, before).expect("written");
     }
-    // Notes begin anew beside them.
+    // For optional state files, the agent starts a new file next to the newer one.
     let names = ["controllers", "emptied", "tables"];
     let paths = names.map(|name| agent.directory().join(name).with_extension("json"));
     paths.iter().for_each(|path| std::fs::write(path, notes).expect("written"));
@@ -48,14 +49,14 @@ async fn newer_files_of_an_agent_stay_as_they_are() {
     }
 }
 
-/// All of `from` in `bytes` becomes `to`, which is as long.
+/// Replaces every occurrence of `from` with `to`, which must have the same length.
 fn replace(bytes: &mut [u8], from: &[u8], to: &[u8]) {
     while let Some(at) = bytes.windows(from.len()).position(|window| window == from) {
         bytes[at..at + from.len()].copy_from_slice(to);
     }
 }
 
-/// The entries of an export but its sums.
+/// Returns the tar entries of an export, except `SHA256SUMS`.
 fn entries(file: &[u8]) -> Vec<(String, Vec<u8>)> {
     let mut archive = tar::Archive::new(file);
     let entries = archive.entries().expect("a tar").map(|entry| {
@@ -66,7 +67,7 @@ fn entries(file: &[u8]) -> Vec<(String, Vec<u8>)> {
     entries.filter(|(name, _)| name != "SHA256SUMS").collect()
 }
 
-/// An export of these entries, with the sums of those.
+/// Builds an export from `entries`, with the checksums of `summed`.
 fn export(entries: &[(String, Vec<u8>)], summed: &[(String, Vec<u8>)]) -> Vec<u8> {
     let line = |(name, bytes): &(String, Vec<u8>)| {
         format!("{}  {name}\n", BundleId::from_bytes(Sha256::digest(bytes)))
@@ -93,7 +94,7 @@ async fn newer_exports_are_told_from_damaged_ones_also_where_a_part_would_do() {
     replace(&mut version[0].1, b"\"version\": 1", b"\"version\": 3");
     let mut more = version.clone();
     more.insert(1, ("index".to_owned(), b"of something new".to_vec()));
-    // The format of a bundle, in its lead.
+    // Change the format version at the start of a bundle.
     let mut lead = good.clone();
     lead[1].1[8] = 99;
     let mut format = lead.clone();
@@ -110,7 +111,7 @@ async fn newer_exports_are_told_from_damaged_ones_also_where_a_part_would_do() {
             done.assert_refused(what, Code::UnsupportedVersion, &["newer strongroom"]);
         }
     }
-    // The same bytes where the sums say that they were others.
+    // The same changes count as damage if the checksums do not match them.
     for (what, entries) in [("a digit", &version), ("a lead", &lead)] {
         std::fs::write(&file, export(entries, &good)).expect("written");
         agent.cli.run(&restore).await.assert_refused(what, Code::Damaged, &["damaged"]);

@@ -1,4 +1,4 @@
-//! A restore of a point that is not proved.
+//! Tests restoring a backup that is not complete.
 
 use proto_types::Code;
 use serde_json::Value;
@@ -26,7 +26,7 @@ async fn not_proved_the_newest_point_is_restored_and_the_newest_proved_one_is_na
     whole.assert_refused("not proved", Code::Partial, &["source data"]);
     assert!(whole.stderr.contains(&format!("pass --point {proved}")), "{whole:?}");
     assert_eq!(std::fs::read_to_string(out.join("whole/conf/a")).expect("restored"), "third");
-    // Before anything is touched, and for a part, which ends with 0.
+    // A dry run and a partial restore also report it, but exit with code 0.
     for more in [&["--dry-run"][..], &["--include", "b"]] {
         let told = agent.restore(&[more, &["--source", "data"]].concat(), &out.join("part")).await;
         let told = told.success().json();
@@ -35,7 +35,7 @@ async fn not_proved_the_newest_point_is_restored_and_the_newest_proved_one_is_na
             (&"data".into(), &proved.as_str().into())
         );
     }
-    // Of a source that is proved in it, there is nothing better.
+    // No other backup is suggested if the selected source is complete in this one.
     let told = agent.restore(&["--source", "conf"], &out.join("conf")).await.success().json();
     assert_eq!(told["newest_proved"], Value::Null);
 }

@@ -1,4 +1,5 @@
-//! A coordinator that has few file handles, and one that is down: the others' logs and people hear of it, in few words.
+//! Tests a coordinator that is short of file descriptors and one that is down. Both are reported
+//! without flooding the logs.
 
 use std::net::TcpStream;
 use std::os::unix::fs::PermissionsExt;
@@ -13,7 +14,7 @@ use tests::{Fleet, RawCluster, Settings};
 async fn one_down_is_a_line_when_it_goes_one_when_it_is_back_and_a_finding_meanwhile() {
     let extra = "[findings]\ncoordinator_silent_after_seconds = 2\n".to_owned();
     let mut fleet = Fleet::prepare(Settings { extra, ..Settings::default() }).await;
-    // As a shell or an old container has it, in small.
+    // Simulate the low file descriptor limits of a shell or an old container, scaled down.
     let program = fleet.scratch("bin").join("few-handles");
     let text = format!(
         "#!/bin/sh\nulimit -Sn 32\nulimit -Hn 64\nexec {} \"$@\"\n",
@@ -28,7 +29,7 @@ async fn one_down_is_a_line_when_it_goes_one_when_it_is_back_and_a_finding_meanw
     fleet.lead(1).await;
     fleet.caught_up(3).await;
 
-    // More connections than it has handles for.
+    // Open more connections than the node has file descriptors.
     let limits = std::fs::read_to_string(format!("/proc/{}/limits", fleet.node(3).process_id()));
     let limits = limits.expect("its limits");
     let files = limits.lines().find(|line| line.starts_with("Max open files")).expect("a line");

@@ -1,5 +1,5 @@
-//! What a person and their tools see of a running fleet: health, reflection, metrics, JSON, and
-//! a planned stop that nobody notices.
+//! Tests the operational interfaces of a running fleet: health checks, gRPC reflection, metrics,
+//! JSON output, pagination and graceful shutdown.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -64,8 +64,8 @@ async fn health_and_reflection(fleet: &Fleet) {
     assert!(names.contains(&"grpc.health.v1.Health"), "{names:?}");
 }
 
-/// All but those of scheduled snapshots and of findings, which this fleet has none of: `schedule.rs` and `alerts.rs`
-/// look for them.
+/// Returns all metrics except those for scheduled snapshots and open findings, which this fleet
+/// does not have. `schedule.rs` and `alerts.rs` test those.
 fn listed() -> impl Iterator<Item = &'static coordinator::telemetry::Metric> {
     let elsewhere = ["strongroom_snapshot", "strongroom_findings_standing"];
     let all = METRICS.iter().chain(COMMON);
@@ -81,7 +81,7 @@ const fn word(kind: MetricKind) -> &'static str {
 }
 
 async fn every_metric(fleet: &Fleet) {
-    // A read, a damaged copy found and repaired: then every counter has counted once.
+    // Trigger a read and the repair of a damaged copy, so that every counter has been incremented.
     let operator = fleet.operator(Role::Operator);
     let list = v1::GetPointRequest {
         cluster_name: "harbour".to_owned(),
@@ -103,7 +103,7 @@ async fn every_metric(fleet: &Fleet) {
         for node in NODES {
             pages.push_str(&scrape(&fleet.node(node).metrics_address()).await);
         }
-        // What is told of clusters and findings is looked at now and then.
+        // Cluster and finding metrics are refreshed only periodically.
         let harbour = "strongroom_newest_point_timestamp_seconds{cluster=\"harbour\",member_cluster=\"harbour\"} 1";
         listed().all(|metric| pages.contains(&format!("# TYPE {} ", metric.name)))
             && pages.contains(harbour)
@@ -116,13 +116,13 @@ async fn every_metric(fleet: &Fleet) {
         assert!(pages.contains(&line), "{line:?} is not on the pages");
         assert!(pages.contains(&format!("# HELP {} ", metric.name)), "{} has no help", metric.name);
     }
-    // What they say is so.
+    // The values are correct.
     assert!(pages.contains("strongroom_upload_seconds_bucket{le=\"3600\"} "), "uploads take long");
     let leaders = pages.lines().filter(|line| *line == "strongroom_raft_is_leader 1").count();
     assert_eq!(leaders, 1);
     let count = |text: &str| pages.lines().filter(|line| line.starts_with(text)).count();
     assert_eq!(count("strongroom_points_committed_total 1"), 1);
-    // No name of ours counts what the list does not know.
+    // Every exported strongroom metric is declared in the metric lists.
     for line in pages.lines().filter(|line| line.starts_with("# TYPE strongroom_")) {
         let name = line.split(' ').nth(2).expect("a name");
         let is_listed = METRICS.iter().chain(COMMON).any(|metric| metric.name == name);
@@ -161,7 +161,7 @@ async fn json_everywhere(fleet: &Fleet) {
     let points: Vec<_> =
         list.as_array().expect("a list").iter().map(|point| point["point"].clone()).collect();
     assert_eq!(points, ["quay@2", "quay@1"], "newest first");
-    // Errors too, and with their exit codes.
+    // Errors are JSON too, and have the right exit codes.
     let done = agent.cli.run(&["backup", "show", "quay@9"]).await;
     done.assert_refused("no such point", proto_types::Code::PointNotFound, &["quay"]);
     let done = agent.cli.run(&["backup", "paint"]).await;
@@ -176,7 +176,7 @@ async fn operable_sigterm_ends_well_in_seconds_and_hands_leadership_over_without
     for _ in 0..2 {
         let leader = fleet.leader().await;
         let follower = Fleet::others(leader)[1];
-        // Somebody writes all the time, through a node that stays, without any retries.
+        // Write continuously, without retries, through a node that stays up.
         let admin = fleet.operator(Role::Admin);
         let mut client = admin.fleet(&fleet.address(follower));
         let enough = Arc::new(AtomicBool::new(false));
@@ -208,14 +208,15 @@ async fn operable_sigterm_ends_well_in_seconds_and_hands_leadership_over_without
         enough.store(true, Ordering::Relaxed);
         let (writes, slowest) = writer.await.expect("no write failed");
         assert!(writes > 0);
-        // Handed over, not timed out: far below an election.
+        // A leadership transfer is much faster than an election timeout.
         assert!(slowest < Duration::from_secs(3), "a write took {slowest:?}");
         let log = fleet.node(leader).log();
         assert_eq!(log.named("stopping").len(), log.named("serving").len());
         fleet.start_node(leader).await;
         fleet.caught_up(leader).await;
     }
-    // At a busy moment nobody may be near enough to take over in time.
+    // Under load, no follower may be caught up enough to take over in time, so one transfer is
+    // enough.
     let events = tests::fleet::NODES.map(|node| fleet.node(node).log().events());
     let mut handed = events.iter().flatten().filter(|event| event.is("leadership_handed_over"));
     assert!(handed.any(|event| event.field("moved") == "true"));
@@ -262,7 +263,7 @@ async fn operable_points_are_listed_in_pages_newest_first() {
     let first = catalog.list_points(request.clone()).await.answer().expect("a page");
     let names: Vec<String> = first.points.iter().map(name).collect();
     assert_eq!(names, ["quay@2", "harbour@2", "quay@1"]);
-    // A point that is committed between two pages shifts nothing.
+    // A backup committed between two requests does not shift the pages.
     harbour.backup(&address, &[Content::file("a", b"new")]).await;
     request.page_token = first.next_page_token;
     let last = catalog.list_points(request.clone()).await.answer().expect("a page");
@@ -272,7 +273,7 @@ async fn operable_points_are_listed_in_pages_newest_first() {
     let refused = catalog.list_points(request).await.answer();
     let code = proto_types::Code::InvalidArgument;
     tests::client::assert_refused("a token of one's own", refused, code, &["next_page_token"]);
-    // The command line reads all pages.
+    // The CLI reads all pages.
     let cli = Cli::for_fleet(&fleet.scratch("viewer"), &fleet.addresses(), viewer.files());
     let listed = cli.json(&["backup", "list", "--limit", "4"]).await;
     assert_eq!(listed.as_array().map(Vec::len), Some(4));
@@ -291,7 +292,7 @@ fn metrics_page_says_what_coordinators_and_agents_tell() {
         let row = format!("| `{}` | {} | {} |", metric.name, word(metric.kind), metric.help);
         assert!(page.lines().any(|line| line == row), "docs/metrics.md lacks\n{row}");
     }
-    // Every other name on it exists, too.
+    // Every metric that the page mentions exists.
     let names = page.split(|c: char| !c.is_ascii_lowercase() && c != '_');
     for name in names.filter(|name| name.starts_with("strongroom_")) {
         assert!(all().any(|metric| metric.name == name), "{name} is no metric");

@@ -1,5 +1,5 @@
-//! Loss and moves: the pages of `docs/operations/` followed word by word, and what stands behind
-//! them.
+//! Tests offline export, forced recovery and moving coordinators, including verbatim runs of the
+//! runbooks in `docs/operations/`.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -31,13 +31,14 @@ fn make_source(source: &Path) {
     std::fs::write(source.join("keys/unseal"), "not for everybody").expect("made");
 }
 
-/// The file of the largest bundle that a node holds.
+/// Returns the path of the largest bundle that a node stores.
 fn largest_bundle(node: &tests::fleet::Node) -> PathBuf {
     let size = |path: &PathBuf| std::fs::metadata(path).map_or(0, |found| found.len());
     node.bundle_files().into_iter().max_by_key(size).expect("it holds some")
 }
 
-/// Exports offline; gives the answer, which may be an error too.
+/// Runs `backup export --offline` on a data directory and returns the result, which may be an
+/// error.
 async fn export(data: &Path, more: &[&str]) -> tests::cli::Done {
     let mut arguments = vec!["backup", "export", "--offline", text(data)];
     arguments.extend(more);
@@ -65,7 +66,7 @@ async fn invariant_a1_one_directory_of_three_brings_back_what_it_holds() {
         status.nodes.iter().any(|n| n.node_id == 2 && n.missing_bundles == 0)
     })
     .await;
-    // While it runs, its directory is its own.
+    // A running coordinator locks its data directory.
     let out = fleet.scratch("busy").join("out");
     let busy = export(fleet.node(2).data(), &["--out", text(&out)]).await;
     busy.assert_refused("a running coordinator's directory", Code::Busy, &[]);
@@ -116,7 +117,7 @@ async fn invariant_a1_an_offline_export_reads_from_the_log_what_a_power_cut_took
     fleet.caught_up(2).await;
     fleet.stop_all().await;
     let node = fleet.node(2);
-    // What was written and not synced may be gone after one, or be there and be empty.
+    // After a power failure, a file that was written but not synced may be missing or empty.
     for (number, id) in bundles_of(&point).into_iter().enumerate() {
         match number % 2 {
             0 => std::fs::remove_file(node.bundle_path(id)).expect("a file of the bundle's"),
@@ -149,7 +150,8 @@ async fn invariant_a1_an_offline_export_names_what_the_directory_lacks() {
     std::fs::remove_file(node.bundle_path(missing)).expect("a bundle is gone");
     let before = Tree::read(node.data());
 
-    // The newest complete one of each is given, and what is better but not whole is named.
+    // For each cluster, the latest backup that has all its bundles is exported. Newer backups with
+    // missing bundles are reported.
     let out = fleet.scratch("all");
     let answer = export(node.data(), &["--out", text(&out)]).await.success().json();
     assert_eq!(names(&answer["exported"]), ["harbour@2", "quay@1"], "{answer}");
@@ -162,7 +164,7 @@ async fn invariant_a1_an_offline_export_names_what_the_directory_lacks() {
     assert_eq!(answer["exported"][0]["committed_known"], true, "after an orderly stop: {answer}");
     assert!(out.join("harbour-2.srx").is_file() && out.join("quay-1.srx").is_file());
 
-    // What was asked for by name is not replaced by something else.
+    // An explicitly requested backup is never replaced with another.
     let file = fleet.scratch("one").join("third.srx");
     let refused = export(node.data(), &["--point", "harbour@3", "--out", text(&file)]).await;
     refused.assert_refused("an incomplete point", Code::BundleNotFound, &["harbour@3"]);
@@ -172,7 +174,7 @@ async fn invariant_a1_an_offline_export_names_what_the_directory_lacks() {
     let refused = export(node.data(), &["nowhere", "--out", text(&file)]).await;
     refused.assert_refused("an unknown cluster", Code::ClusterNotFound, &["harbour, quay"]);
 
-    // A copy that rotted is no copy.
+    // A corrupted copy is as unusable as a missing one.
     node.flip_bit(own(&second, &third).first().copied().unwrap_or(bundles_of(&second)[0]));
     let out = fleet.scratch("rotten");
     let answer = export(node.data(), &["harbour", "--all", "--out", text(&out)]).await;
@@ -196,7 +198,8 @@ async fn invariant_a1_an_offline_export_passes_over_a_damaged_log_and_says_so() 
     let mut fleet = Fleet::start_with(settings).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let mut points = 0;
-    // The last index that a snapshot of node 1 covers, as its file's name says.
+    // Returns the last log index that a Raft snapshot of node 1 covers, according to the file
+    // names.
     let covered = |fleet: &Fleet| {
         let found = std::fs::read_dir(fleet.node(1).data().join("snapshots")).expect("there");
         let names = found.flatten().map(|file| file.file_name().into_string().expect("a name"));
@@ -232,10 +235,10 @@ async fn invariant_a1_an_offline_export_passes_over_a_damaged_log_and_says_so() 
     assert!(problems.contains("is damaged at byte"), "{answer}");
     assert!(problems.contains("changes after the Raft snapshot are not shown"), "{answer}");
     assert!(names(&answer["exported"])[0].starts_with("harbour@"), "{answer}");
-    // A snapshot is of what was committed.
+    // A Raft snapshot contains only committed entries.
     assert_eq!(answer["exported"][0]["committed_known"], true, "{answer}");
     assert_same(&before, &Tree::read(data));
-    // From such a directory nothing is recovered by force.
+    // Forced recovery rejects a damaged directory.
     let config = fleet.node(1).config();
     let sure = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&sure[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
@@ -243,7 +246,7 @@ async fn invariant_a1_an_offline_export_passes_over_a_damaged_log_and_says_so() 
     refused.assert_refused("a damaged directory", Code::Damaged, &["backup export --offline"]);
 }
 
-/// Waits until a process has ended, and gives the end of its log.
+/// Waits for a node's process to exit and returns the tail of its log.
 async fn ended(fleet: &mut Fleet, node: u64) -> String {
     until(&format!("node {node} ends"), async || fleet.node_mut(node).ended()).await;
     let tail = fleet.node(node).log().tail();
@@ -264,7 +267,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
         status.nodes.iter().any(|n| n.node_id == 1 && n.missing_bundles == 0)
     })
     .await;
-    // While a majority answers, nothing is forced; while it runs, neither.
+    // Forced recovery is rejected while the node is running or a quorum is available.
     let config = fleet.node(1).config();
     let force = ["coordinator", "recover", "--force-single", "--config", text(&config)];
     let sure = [&force[..], &["--yes-i-lost-the-others", "coordinator-1"]].concat();
@@ -277,7 +280,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
     for id in [2, 3] {
         fleet.node_mut(id).kill();
     }
-    // Their disks are kept: they will come back from the dead.
+    // Their disks are kept, because they are restarted later.
     let refused = Cli::alone().run(&force).await;
     refused.assert_refused("nobody typed the name", Code::Conflict, &["nothing was changed"]);
     let mut page = Runbook::open(&fleet, "majority-lost.md", &[fleet.address(1)]);
@@ -294,8 +297,8 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
     std::fs::write(source.join("conf/app.yaml"), "replicas: 6\n").expect("changed");
     assert_eq!(agent.backup().await, 1_000_001, "a number that the lost ones never gave out");
 
-    // Two of the old three are a majority of what they remember. They ask first, and end before
-    // they elect anybody.
+    // Nodes 2 and 3 form a quorum of their old membership. They check with their peers first and
+    // exit before they elect a leader.
     let elections = |fleet: &Fleet, id: u64| {
         let events = fleet.node(id).log().events();
         events.into_iter().filter(|event| event.line().contains("becomes leader")).count()
@@ -310,7 +313,7 @@ async fn recover_from_one_of_three_and_the_lost_ones_stay_out() {
         assert_eq!(elections(&fleet, id), before, "node {id} led: {last}");
     }
 
-    // This fleet has its certificates from elsewhere.
+    // This fleet uses certificates from an external CA.
     let seeds = [fleet.address(1)];
     let admin = fleet.operator(Role::Admin);
     let admin = Cli::for_fleet(&fleet.scratch("admin"), &seeds, admin.files());
@@ -342,7 +345,7 @@ async fn recover_those_who_were_only_silent_find_out_within_seconds() {
     let mut fleet = Fleet::start().await;
     fleet.caught_up(1).await;
     fleet.node_mut(1).stop().await;
-    // They run and hold their connections, and answer nobody: lost, for all that can be seen.
+    // Paused nodes keep their connections but do not respond, so they appear to be lost.
     for id in [2, 3] {
         fleet.node_mut(id).pause();
     }
@@ -354,7 +357,7 @@ async fn recover_those_who_were_only_silent_find_out_within_seconds() {
     for id in [2, 3] {
         fleet.node_mut(id).resume();
     }
-    // Their messages to node 1 are refused, so they ask, long before they would by themselves.
+    // Node 1 rejects their messages, so they check their membership well before the periodic check.
     let soon = std::time::Duration::from_secs(25);
     for id in [2, 3] {
         let ended = async || fleet.node_mut(id).ended();
@@ -398,7 +401,7 @@ async fn recover_says_what_nobody_holds_any_more() {
     let answer = Cli::alone().json(&sure).await;
     assert_eq!(answer["removed"], serde_json::json!([2, 3]), "{answer}");
     assert_eq!((&answer["lost_bundles"], &answer["lost_points"]), (&2.into(), &2.into()));
-    // Once is enough.
+    // A second recovery does nothing.
     let again = Cli::alone().json(&sure).await;
     assert_eq!(again["recovered"], false, "{again}");
 
@@ -415,7 +418,8 @@ async fn recover_says_what_nobody_holds_any_more() {
         (&listed[0]["absent_bundles"], &listed[1]["absent_bundles"]),
         (&1.into(), &0.into())
     );
-    // Nothing can be built on a point that lacks something: the agent seals everything anew.
+    // A backup with missing bundles cannot be the base of an incremental backup, so the agent
+    // encrypts everything again.
     agent.kill();
     agent.start().await;
     assert_eq!(agent.backup().await, 1_000_001);
@@ -424,7 +428,7 @@ async fn recover_says_what_nobody_holds_any_more() {
     assert_same(&Tree::read(&source), &Tree::read(&out));
 }
 
-/// Gives a node another port: what its config will say once the page was followed.
+/// Reserves the port that a node will use after the runbook has moved it.
 fn new_port() -> (Port, String) {
     let port = Port::reserve();
     let address = port.address();
@@ -437,7 +441,7 @@ async fn operations_a_node_moves_while_writes_go_on() {
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let leader = fleet.leader().await;
     let [other, _] = Fleet::others(leader);
-    // Somebody backs up all the time, through a node that stays; no backup may fail.
+    // Take backups continuously through a node that stays up. None may fail.
     let address = fleet.address(other);
     let enough = Arc::new(AtomicBool::new(false));
     let stop = enough.clone();
@@ -453,7 +457,7 @@ async fn operations_a_node_moves_while_writes_go_on() {
     });
     let stays: Vec<String> = Fleet::others(leader).iter().map(|id| fleet.address(*id)).collect();
     let mut page = Runbook::open(&fleet, "node-moves.md", &stays);
-    // The one that leads moves: it hands over first.
+    // The leader is the node that moves. It transfers leadership first.
     fleet.node_mut(leader).stop().await;
     page.start(fleet.node(leader)).await;
     let (port, address) = new_port();
@@ -474,14 +478,14 @@ async fn operations_a_node_moves_while_writes_go_on() {
     enough.store(true, Ordering::Relaxed);
     let (mut harbour, written) = writer.await.expect("no backup failed");
     assert!(written > 3, "{written} backups meanwhile");
-    // It is a voter like any other: with one of the others gone it makes the majority.
+    // The moved node is a normal voter: with another node down, it completes the quorum.
     fleet.node_mut(other).kill();
     let all = [Content::file("z", b"on")];
     until("a backup through the one that moved", async || {
         harbour.try_backup(&address, &all).await.ok()
     })
     .await;
-    // Bad input changes nothing.
+    // Invalid input changes nothing.
     let request = v1::MoveNodeRequest {
         write_id: Some(admin.write_id()),
         node_id: leader,
@@ -492,7 +496,8 @@ async fn operations_a_node_moves_while_writes_go_on() {
     tests::client::assert_refused("no address", refused, Code::InvalidArgument, &["HOST:PORT"]);
 }
 
-/// Samples of a disk that has filled for three days and will be full in about four.
+/// Writes free-space samples for a disk that has been filling for three days and will be full in
+/// about four.
 fn filling(data: &Path) {
     let space = rustix::fs::statvfs(data).expect("a file system says how full it is");
     let free = space.f_bavail * space.f_frsize;
@@ -527,7 +532,7 @@ async fn operations_a_disk_that_fills_is_told_days_ahead_and_a_larger_one_takes_
     let status =
         Cli::finish(fleet.admin_cli().command_for_people(&["status"])).await.success().stdout;
     assert!(status.contains("the disk of node 1 will be full in about "), "{status}");
-    // The policy that it names can be applied as it is printed.
+    // The policy that the finding suggests can be used as printed.
     let remedy = fleet.status(2).await.findings.remove(0).remedy;
     let policy = remedy.split('`').find(|part| part.starts_with("{version")).expect("a policy");
     let file = fleet.scratch("files").join("fleet.yaml");
@@ -537,7 +542,7 @@ async fn operations_a_disk_that_fills_is_told_days_ahead_and_a_larger_one_takes_
     page.run_on(fleet.node(1), &[]).await;
     let larger = fleet.scratch("larger");
     page.run_on(fleet.node(1), &[("LARGER", text(&larger))]).await;
-    // Mounted in place of the old one, and it has more room.
+    // Simulate mounting a larger disk in place of the old one.
     std::fs::rename(&data, fleet.scratch("old").join("data")).expect("moved away");
     std::os::unix::fs::symlink(&larger, &data).expect("a link");
     std::fs::remove_file(larger.join("SPACE")).expect("it was copied with the rest");
@@ -632,7 +637,7 @@ fn operations_every_page_is_followed_by_a_test() {
     }
 }
 
-/// The text of every page below `docs`, with the README, and their names.
+/// Returns the path and text of the README and of every page under `docs`.
 fn pages() -> Vec<(String, String)> {
     let root = tests::binary::workspace();
     let mut pages: Vec<_> = walkdir::WalkDir::new(root.join("docs"))
@@ -648,7 +653,7 @@ fn pages() -> Vec<(String, String)> {
     pages.into_iter().map(read).collect()
 }
 
-/// All source text of the programs.
+/// Returns the concatenated source code of the agent, coordinator, protocol and storage crates.
 fn sources() -> String {
     let root = tests::binary::workspace();
     let rooms =
@@ -664,7 +669,7 @@ fn operations_pages_name_findings_and_metrics_that_exist() {
     let sources = sources();
     let mut seen = 0;
     for (name, page) in pages() {
-        // A line may end between the two words.
+        // The phrase may span a line break.
         let page = page.split_whitespace().collect::<Vec<_>>().join(" ");
         let found = ["finding `", "`strongroom_"].into_iter().flat_map(|before| {
             page.match_indices(before).map(move |(at, _)| (before, at + before.len()))
@@ -718,7 +723,8 @@ async fn recover_with_two_survivors_names_the_better_one() {
     for id in [3, 4, 5] {
         fleet.node_mut(id).kill();
     }
-    // Node 2 still runs, and has more: told, and asked for the name, which nobody types.
+    // Node 2 is still running and has a longer log. The command reports this and asks for the
+    // node's name as confirmation, which the test does not give.
     let config = fleet.node(1).config();
     let mut command = std::process::Command::new(tests::binary::strongroom());
     command.args(["coordinator", "recover", "--force-single", "--config", text(&config)]);

@@ -1,4 +1,4 @@
-//! What people install: a tarball, and a package for Debian and its kin.
+//! Tests the release artifacts: the tarball and the Debian package.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -7,7 +7,7 @@ use std::process::Command;
 use tests::binary::{strongroom, workspace};
 use tests::skip::{shells, skip};
 
-/// What a command says on standard output and on standard error, when it goes well.
+/// Runs a command, asserts that it succeeds, and returns its stdout and stderr.
 fn run(command: &mut Command) -> (String, String) {
     let done = command.output().expect("it runs");
     let said = String::from_utf8_lossy(&done.stderr).into_owned();
@@ -15,7 +15,7 @@ fn run(command: &mut Command) -> (String, String) {
     (String::from_utf8(done.stdout).expect("UTF-8"), said)
 }
 
-/// That a program is there which runs, and these files, which everybody may read.
+/// Asserts that `program` is installed and runs, and that `files` are world-readable.
 fn assert_holds(root: &Path, program: &str, files: &[&str]) {
     for (file, mode) in [(&program, 0o755)].into_iter().chain(files.iter().map(|f| (f, 0o644))) {
         let found = std::fs::metadata(root.join(file)).unwrap_or_else(|e| panic!("{file}: {e}"));
@@ -94,7 +94,7 @@ fn package_and_tarball_hold_the_program_its_units_and_its_user() {
         "usr/share/zsh/vendor-completions/_strongroom",
         "usr/share/fish/vendor_completions.d/strongroom.fish",
         "usr/share/doc/strongroom/deploy/grafana/fleet.json",
-        // Where an upgrade sends people.
+        // The package refers users to this page during an upgrade.
         "usr/share/doc/strongroom/docs/operations/upgrade.md",
     ];
     assert_holds(&from_package, "usr/bin/strongroom", &files);

@@ -1,4 +1,5 @@
-//! The pages say what is there: every key of the config files, and links that lead somewhere.
+//! Checks the documentation: every config key is documented, every page is in the summary, and all
+//! links resolve.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -6,11 +7,11 @@ use std::path::{Path, PathBuf};
 use tests::Cli;
 use tests::binary::workspace;
 
-/// What an agent's config needs before anybody reads its sources.
+/// The minimal agent config that is required before its sources are parsed.
 const AGENT: &str = "cluster = \"harbour\"\ncoordinators = [\"127.0.0.1:1\"]\nstate_dir = \"state\"\n\
                      recovery_key = \"recovery\"\ntls = { ca = \"ca\", certificate = \"cert\", key = \"key\" }\n";
 
-/// The keys that a program knows where it meets one that it does not know.
+/// Returns the valid keys that the program lists in its error for the unknown key in `text`.
 async fn known(file: &str, directory: &Path, text: &str) -> BTreeSet<String> {
     let path = directory.join(file);
     std::fs::write(&path, text).expect("written");
@@ -28,7 +29,7 @@ async fn known(file: &str, directory: &Path, text: &str) -> BTreeSet<String> {
         .iter()
         .find_map(|before| list.split_once(before))
         .unwrap_or_else(|| panic!("{text}: {message}"));
-    // Either all of them are quoted, or none.
+    // Either all keys are quoted or none are.
     let list: String = match list.contains('`') {
         true => list.split('`').skip(1).step_by(2).collect::<Vec<_>>().join(","),
         false => list.lines().next().unwrap_or_default().to_owned(),
@@ -56,7 +57,7 @@ async fn operations_every_key_of_the_config_files_is_explained() {
             .collect();
         assert!(!sections.is_empty(), "{file}");
         for (heading, text) in sections {
-            // What only some kinds of a table have stands behind its name.
+            // A heading ends with `kind = ...` if its keys apply to only one kind.
             let (heading, kind) = heading.split_once(" kind = ").unwrap_or((heading, ""));
             let table = heading.trim_matches(['[', ']']);
             let above = match heading.starts_with('[') {
@@ -65,7 +66,7 @@ async fn operations_every_key_of_the_config_files_is_explained() {
                     let kind = if kind.is_empty() { "\"directory\"" } else { kind };
                     format!("{AGENT}{heading}\nkind = {kind}\n")
                 }
-                // It belongs to the table before it.
+                // A nested table belongs to the preceding source.
                 true if table.contains('.') => {
                     format!("{AGENT}[[sources]]\nkind = \"kubernetes\"\n{heading}\n")
                 }
@@ -73,7 +74,7 @@ async fn operations_every_key_of_the_config_files_is_explained() {
             };
             let mut expected =
                 known(file, directory.path(), &format!("{above}nobody_knows = 1\n")).await;
-            // Tables have chapters of their own.
+            // Nested tables have their own sections.
             let inner = |key: &String| match above.is_empty() {
                 true => tables.contains(key),
                 false => tables.contains(&format!("{table}.{key}")),
@@ -90,7 +91,7 @@ async fn operations_every_key_of_the_config_files_is_explained() {
     }
 }
 
-/// The pages of the project.
+/// Returns the paths of all documentation pages.
 fn pages() -> Vec<PathBuf> {
     let root = workspace();
     let docs = walkdir::WalkDir::new(root.join("docs")).into_iter();
@@ -114,14 +115,14 @@ fn tidy_summary_lists_every_page() {
     assert!(missing.is_empty(), "add these pages to docs/SUMMARY.md: {missing:?}");
 }
 
-/// What a heading is called in links.
+/// Converts a heading to its link anchor.
 fn anchor(heading: &str) -> String {
     let kept = heading.trim().to_lowercase();
     let kept = kept.chars().filter(|c| c.is_alphanumeric() || " -_".contains(*c));
     kept.map(|c| if c == ' ' { '-' } else { c }).collect()
 }
 
-/// The headings of a page as links have them: a second one of the same text gets a number.
+/// Returns the anchors of a page's headings. Duplicate headings get a numeric suffix.
 fn anchors(text: &str) -> BTreeSet<String> {
     let mut found = BTreeSet::new();
     let mut is_code = false;

@@ -1,5 +1,6 @@
-//! Any node takes any request; reads are linearizable unless stale was asked for (R4); without a
-//! majority nothing is acknowledged (R2), and the refusal comes in bounded time.
+//! Tests quorum behavior. Any node accepts any request, and reads are linearizable unless a stale
+//! read is requested (R4). Without a quorum, nothing is acknowledged (R2) and requests fail in
+//! bounded time.
 
 use std::time::{Duration, Instant};
 
@@ -31,7 +32,7 @@ async fn invariant_r4_a_write_through_any_node_is_read_through_the_others_at_onc
     let mut sequence = 0;
     for round in 0..4 {
         for node in NODES {
-            // Each step through another node than the one before.
+            // Send each step to a different node than the previous one.
             let at = |step: u64| fleet.address(1 + (node + step) % 3);
             let content = [Content::file("a", format!("{round} {node}").as_bytes())];
             let files = cluster.seal(&content);
@@ -79,12 +80,12 @@ async fn invariant_r2_what_was_acknowledged_survives_the_node_that_acknowledged_
     fleet.assert_quiet(&[]);
 }
 
-/// What a single survivor of three answers.
+/// Asserts how the only surviving node of three responds.
 async fn assert_alone(fleet: &Fleet, cluster: &RawCluster, survivor: u64) {
     let viewer = fleet.operator(Role::Viewer);
     let admin = fleet.operator(Role::Admin);
     let address = fleet.address(survivor);
-    // To find a leader, and to have it answer, with some air for a busy machine.
+    // Time to find a leader and get its response, plus a margin for a busy machine.
     let bound = LEADER_PATIENCE * 2 + Duration::from_secs(5);
 
     let started = Instant::now();
@@ -103,7 +104,7 @@ async fn assert_alone(fleet: &Fleet, cluster: &RawCluster, survivor: u64) {
     };
     let write = admin.fleet(&address).register_cluster(request).await.answer();
     let error = write.expect_err("a write without a majority");
-    // An isolated leader has the write in its log: it cannot know what will become of it.
+    // An isolated leader has the write in its log and cannot know whether it will be committed.
     assert!(
         matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded),
         "{}: {error}",
@@ -136,7 +137,7 @@ async fn invariant_r4_without_a_majority_reads_and_writes_are_refused_in_time_an
         fleet.caught_up(node).await;
     }
 
-    // The leader is left alone; the others are dead.
+    // Only the leader survives; the others are killed.
     let leader = fleet.leader().await;
     for node in Fleet::others(leader) {
         fleet.node_mut(node).kill();
@@ -151,7 +152,7 @@ async fn invariant_r4_without_a_majority_reads_and_writes_are_refused_in_time_an
         fleet.caught_up(node).await;
     }
 
-    // A follower is left alone; the leader and the other are silent, which is worse than dead.
+    // Only a follower survives. The others are paused, which is harder to detect than a crash.
     let leader = fleet.leader().await;
     let [survivor, other] = Fleet::others(leader);
     fleet.node_mut(leader).pause();

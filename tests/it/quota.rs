@@ -1,4 +1,4 @@
-//! Limits of one cluster, and what a node says of its own damaged snapshot.
+//! Tests the per-cluster storage quota, and the finding for a damaged Raft snapshot.
 
 use proto_types::Code;
 use tests::client::assert_refused;
@@ -31,7 +31,7 @@ async fn bad_input_beyond_the_bytes_of_a_cluster_is_refused_before_it_is_taken()
     );
     assert_eq!(harbour.offset(&fleet.address(2), &lease, files.config.id()).await.unwrap().0, 0);
 
-    // Another cluster has its own, and a small point still fits.
+    // Each cluster has its own quota, and a small backup still fits.
     let mut quay = RawCluster::register(&fleet, "quay").await;
     quay.backup(&fleet.address(2), &[Content::file("a", &noise(150_000, 3))]).await;
     harbour.backup(&fleet.address(3), &[Content::file("c", b"small")]).await;

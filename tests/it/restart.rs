@@ -1,4 +1,5 @@
-//! Nothing acknowledged is lost: nodes restarted, killed, long away, and all of them at once.
+//! Tests that no acknowledged data is lost when nodes are restarted, killed or down for a long
+//! time, one by one or all at once.
 
 use proto::identity::Role;
 use proto::v1;
@@ -10,14 +11,14 @@ use tests::sealed::Content;
 use tests::wait::until_so;
 use tests::{Answer, Fleet, RawCluster, Settings, until};
 
-/// The ids of all bundles a point needs.
+/// Returns the IDs of all bundles that a backup needs.
 pub(crate) fn bundles_of(point: &v1::Point) -> Vec<BundleId> {
     assert!(!point.bundles.is_empty(), "a commit answers with the bundles");
     let id = |bundle: &v1::BundleInfo| BundleId::from_slice(&bundle.bundle_id).expect("an id");
     point.bundles.iter().map(id).collect()
 }
 
-/// Asserts that every node knows these points and serves all their bundles, byte for byte.
+/// Asserts that every node knows these backups and serves all their bundles intact.
 pub(crate) async fn assert_all_there(fleet: &Fleet, cluster: &RawCluster, points: &[v1::Point]) {
     let viewer = fleet.operator(Role::Viewer);
     for node in NODES {
@@ -59,7 +60,7 @@ async fn restart_of_each_node_and_of_all_loses_nothing_acknowledged() {
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     let mut points = two_backups(&fleet, &mut cluster).await;
 
-    // One after the other, asked nicely and not.
+    // Restart the nodes one at a time, gracefully or by killing them.
     for node in NODES {
         if node == 2 {
             fleet.node_mut(node).kill();
@@ -74,13 +75,13 @@ async fn restart_of_each_node_and_of_all_loses_nothing_acknowledged() {
     }
     assert_all_there(&fleet, &cluster, &points).await;
 
-    // All at once, asked nicely.
+    // Stop all nodes gracefully.
     fleet.stop_all().await;
     fleet.start_all();
     fleet.ready().await;
     assert_all_there(&fleet, &cluster, &points).await;
 
-    // All at once, as by a power cut, right after an acknowledgement.
+    // Kill all nodes right after an acknowledgment, as in a power failure.
     points.push(cluster.backup(&fleet.address(3), &[Content::file("a", b"last words")]).await);
     for node in NODES {
         fleet.node_mut(node).kill();
@@ -89,7 +90,7 @@ async fn restart_of_each_node_and_of_all_loses_nothing_acknowledged() {
     fleet.ready().await;
     assert_all_there(&fleet, &cluster, &points).await;
 
-    // And the cluster goes on where it was.
+    // The cluster's sequence numbers continue.
     let next = cluster.backup(&fleet.address(1), &[Content::file("a", b"and on")]).await;
     assert_eq!(next.sequence, 7);
     fleet.assert_quiet(&[]);
@@ -108,7 +109,7 @@ async fn restart_leader_killed_in_the_middle_of_an_upload_that_still_ends_acknow
     let half = files.config.file.len() / 2;
     let sending = cluster.begin(&leader_address, RawCluster::begin_of(&lease, &files.config, 0));
     sending.send(&files.config.file[..half]).await;
-    // The leader's own event says that the first bytes are there and the end is not.
+    // The leader's log shows that the upload has started but not finished.
     let id = files.config.id().to_string();
     let log = fleet.node(leader).log();
     log.wait_for("upload_progress", |event| event.field("bundle") == id).await;
@@ -118,7 +119,7 @@ async fn restart_leader_killed_in_the_middle_of_an_upload_that_still_ends_acknow
     let error = sending.finish().await.expect_err("the connection is gone");
     assert!(error.is_retryable(), "{}: {error}", error.code());
 
-    // The same upload goes on through another node, under the same lease.
+    // Resume the upload through another node, with the same lease.
     let other = Fleet::others(leader)[0];
     let address = fleet.address(other);
     fleet.leader().await;
@@ -163,7 +164,7 @@ async fn restart_after_a_long_absence_installs_a_snapshot_and_repairs_bundles() 
         let content = [Content::file("a", &noise(20_000, round))];
         points.push(cluster.backup(&fleet.address(1 + round % 2), &content).await);
     }
-    // The log that node 3 would need is gone from the others.
+    // The other nodes have purged the log entries that node 3 needs.
     let snapshots = fleet.node(1).data().join("snapshots");
     let files = || std::fs::read_dir(&snapshots).map_or(0, Iterator::count);
     until_so("node 1 has made a snapshot", async || files() > 0).await;
@@ -181,7 +182,7 @@ async fn restart_after_a_long_absence_installs_a_snapshot_and_repairs_bundles() 
     for bundle in points.iter().flat_map(bundles_of) {
         assert!(fleet.node(3).bundle_path(bundle).is_file(), "{bundle} was not repaired");
     }
-    // Without the others' help: what node 3 says is its own.
+    // Node 3 now serves everything from its own disk.
     assert_all_there(&fleet, &cluster, &points).await;
     fleet.assert_quiet(&[]);
 }

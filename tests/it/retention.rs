@@ -1,4 +1,5 @@
-//! Points go by policies: from the catalog, from every disk and from the bucket. What stays comes back.
+//! Tests that retention policies prune backups from the catalog, every disk and the bucket, and
+//! that the kept backups can be restored.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -16,7 +17,7 @@ use tests::{Agent, Answer, Cli, Fleet, RawCluster, S3, Settings, until};
 use crate::bucket::{is_settled, moved};
 use crate::restart::bundles_of;
 
-/// Whatever time of day the test runs at, the last two points stay, and no others.
+/// A policy that keeps exactly the last two backups, at any time of day.
 const LAST_TWO: &str =
     "version: 1\npolicies:\n  - name: all\n    clusters: {}\n    keep: {last: 2, yearly: 1}\n";
 
@@ -24,12 +25,12 @@ pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// Points go as soon as they may.
+/// Disables a node's grace period, so that backups are pruned as soon as the policy allows.
 pub(crate) fn without_grace(fleet: &Fleet, node: u64) {
     fleet.node(node).edit_config("[limits]", "[retention]\ngrace_seconds = 0\n[limits]");
 }
 
-/// A fleet that is founded with [`LAST_TWO`].
+/// Starts a fleet that is initialized with the policy [`LAST_TWO`].
 pub(crate) async fn founded(more: &str) -> Fleet {
     let settings =
         Settings { snapshot_every_entries: 20, snapshot_keep_entries: 2, ..Settings::default() };
@@ -49,7 +50,7 @@ pub(crate) async fn founded(more: &str) -> Fleet {
     fleet
 }
 
-/// Oldest first.
+/// Returns the sequence numbers of a cluster's backups, oldest first.
 pub(crate) async fn numbers(cli: &Cli, cluster: &str) -> Vec<u64> {
     let points = cli.json(&["backup", "list", "--cluster", cluster]).await;
     let points = points.as_array().expect("a list").iter().rev();
@@ -61,7 +62,7 @@ pub(crate) async fn until_left(cli: &Cli, cluster: &str, left: &[u64]) {
         .await;
 }
 
-/// All that the points of the cluster need.
+/// Returns the IDs of all bundles that the backups of `harbour` need.
 async fn needed(fleet: &Fleet, node: u64) -> BTreeSet<BundleId> {
     let (viewer, mut all) = (fleet.operator(Role::Viewer), BTreeSet::new());
     for number in numbers(&fleet.admin_cli(), "harbour").await {
@@ -84,7 +85,7 @@ pub(crate) async fn until_disks_hold_what_is_needed(fleet: &Fleet) {
     }
 }
 
-/// A point whose one large file is another, and what the source holds then.
+/// Rewrites the large file, takes a backup, and returns the source's contents.
 pub(crate) async fn change(agent: &Agent, number: u64) -> Tree {
     std::fs::write(agent.source.join("large"), noise(40_000, number)).expect("written");
     assert_eq!(agent.backup().await, number);
@@ -107,7 +108,7 @@ pub(crate) async fn agent_of(fleet: &Fleet) -> Agent {
 async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back() {
     let mut fleet = founded("").await;
     let (agent, cli) = (agent_of(&fleet).await, fleet.admin_cli());
-    // In a large fleet somebody always uploads.
+    // Keep an upload open, because a large fleet always has one in progress.
     let busy = RawCluster::register(&fleet, "busy").await;
     let _upload = busy.open_upload(&fleet.address(1)).await.expect("a lease");
     let mut trees = vec![change(&agent, 1).await, change(&agent, 2).await];
@@ -136,7 +137,8 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     );
     assert!(why(3).starts_with("held until"), "{shown}");
 
-    // The leader is killed and away while more go; it comes back by a snapshot in which points have gaps.
+    // The leader is down while more backups are pruned. It catches up from a Raft snapshot that has
+    // gaps in the sequence numbers.
     let away = fleet.leader().await;
     fleet.node_mut(away).kill();
     let request = v1::EndReadLeaseRequest { write_id: Some(reader.write_id()), lease_id };
@@ -149,7 +151,8 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
         trees.push(change(&agent, number).await);
     }
     until_left(&cli, "harbour", &[2, 13, 14]).await;
-    // What began before a node did may have lost its claims there.
+    // An upload that started before a node restarted may have lost its bundle claims on that node,
+    // so end it.
     let mut busy = busy;
     busy.become_another();
     busy.open_session(&fleet.address(Fleet::others(away)[0])).await.expect("its uploads end");
@@ -176,7 +179,8 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     assert!(audit.contains("point: 1") || audit.contains("points: 1"), "{audit}");
     assert_eq!(cli.json(&["finding", "list"]).await.to_string().matches("bundle").count(), 0);
 
-    // A snapshot brings its policy, whatever the new fleet was founded with.
+    // Restoring a coordinator snapshot also restores its policy, regardless of the new fleet's
+    // initial policy.
     let snapshot = fleet.scratch("files").join("all.snapshot");
     cli.json(&["snapshot", "save", text(&snapshot), "--include-bundles"]).await;
     fleet.stop_all().await;
@@ -190,7 +194,7 @@ async fn invariant_b2_points_that_go_leave_every_disk_and_what_stays_comes_back(
     cli.json(&["snapshot", "restore", text(&snapshot), "--recovery-key", text(&key)]).await;
     assert_eq!(cli.json(&["policy", "show"]).await["in_force"]["file"], "first.yaml");
     assert_restores(&fleet, &agent, 2, &trees[1]).await;
-    // Nothing goes before somebody has looked.
+    // Nothing is pruned until a user clears the `restored` finding.
     for _ in 0..2 {
         until("the agent goes on", async || (agent.try_backup().await.exit == 0).then_some(()))
             .await;
@@ -227,7 +231,8 @@ async fn invariant_b2_points_that_go_leave_the_bucket() {
     assert!(needed.iter().all(|id| objects.iter().any(|name| name.contains(&id.to_string()))));
     assert_restores(&fleet, &agent, 5, &last).await;
 
-    // A trial fetches all to its disks, as every restored fleet does, and leaves the bucket as it is.
+    // Like any restored fleet, a trial fleet fetches all bundles to its disks. It does not modify
+    // the bucket.
     let snapshot = fleet.scratch("files").join("state.snapshot");
     cli.json(&["snapshot", "save", text(&snapshot)]).await;
     fleet.stop_all().await;
@@ -243,7 +248,7 @@ async fn invariant_b2_points_that_go_leave_the_bucket() {
     moved(&fleet, "all is on the disks", is_back).await;
     let back = cli.run(&["fleet", "bundles", "--to", "bucket"]).await;
     back.assert_refused("a trial", Code::Conflict, &["[trial]"]);
-    // Rounds in which any other fleet deletes them.
+    // Allow time for the rounds in which a normal fleet would delete the objects.
     assert_restores(&fleet, &agent, 5, &last).await;
     fleet.lead(Fleet::others(fleet.leader().await)[0]).await;
     cli.json(&["node", "scrub"]).await;

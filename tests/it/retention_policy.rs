@@ -1,4 +1,5 @@
-//! The verbs of policies and labels, as admins use them; and the first policy of a released fleet.
+//! Tests the policy and label commands as admins use them, and applying the first policy to a fleet
+//! upgraded from a released version.
 
 use std::path::Path;
 
@@ -55,7 +56,7 @@ async fn compatibility_a_released_fleet_keeps_all_until_two_admins_and_three_day
 }
 
 async fn first_policy_after(old: &Path) {
-    // So that the released program has written points into snapshots of its state.
+    // Take Raft snapshots often, so that the released binary writes backups into them.
     let settings =
         Settings { snapshot_every_entries: 10, snapshot_keep_entries: 2, ..Settings::default() };
     let mut fleet = Fleet::prepare(settings).await;
@@ -120,14 +121,14 @@ async fn first_policy_after(old: &Path) {
     assert!(
         for_people(&bo, &["pending", "approve", &act]).await.contains("3 backups would be pruned")
     );
-    // A fleet that was off believes a day at a time.
+    // After downtime, log time advances by at most one day, so move the clock in steps.
     for day in 1..=4 {
         assert_eq!(numbers(&ann, "harbour").await, [1, 2, 3, 4, 5]);
         fleet.stop_all().await;
         NODES.into_iter().for_each(|id| fleet.node_mut(id).set_clock_ahead(23 * day));
         fleet.start_all();
         fleet.ready().await;
-        // An entry, so that the log knows of that day.
+        // Write an entry to advance log time.
         until("it writes", async || {
             (ann.run(&["cluster", "label", "harbour", &format!("day={day}")]).await.exit == 0)
                 .then_some(())
@@ -136,7 +137,7 @@ async fn first_policy_after(old: &Path) {
     }
     until_left(&ann, "harbour", &[4, 5]).await;
     until_disks_hold_what_is_needed(&fleet).await;
-    // The released agent and command line go on.
+    // The released agent and CLI still work.
     assert_restores(&fleet, &agent, 5, &fourth).await;
     let sixth = change(&agent, 6).await;
     until_left(&ann, "harbour", &[5, 6]).await;
@@ -180,7 +181,7 @@ async fn retention_a_new_fleet_has_its_policy_and_its_only_admin_needs_nobody() 
     })
     .await;
     assert_eq!(shown["cluster"]["now"]["keep"]["within"], 2 * 86_400);
-    // As Windows saves it.
+    // Encode the file as Windows does: UTF-16 with a BOM and CRLF line endings.
     let less = FLEET.replace("last: 2}", "last: 1}").replace('\n', "\r\n");
     let less = format!("\u{feff}{less}");
     std::fs::write(&file, less.encode_utf16().flat_map(u16::to_le_bytes).collect::<Vec<_>>())
@@ -197,13 +198,13 @@ async fn retention_a_new_fleet_has_its_policy_and_its_only_admin_needs_nobody() 
     let file_in_force = async |founded: &Founded| {
         founded.json(0, &["policy", "show"]).await["in_force"]["file"].take()
     };
-    // A fleet that was off believes a day at a time.
+    // After downtime, log time advances by at most one day, so move the clock in steps.
     for day in 1..=4 {
         assert_eq!(file_in_force(&founded).await, shown["in_force"]["file"]);
         assert!(founded.hosts[0].stop().await.success());
         founded.hosts[0].start_with(clock_ahead(23 * day));
         founded.serves().await;
-        // An entry, so that the log knows of that day.
+        // Write an entry to advance log time.
         founded.json(0, &["cluster", "label", "harbour", &format!("day={day}")]).await;
     }
     until_so("the act is done", async || file_in_force(&founded).await == "fleet.yaml").await;

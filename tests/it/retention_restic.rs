@@ -1,4 +1,5 @@
-//! Real restic judges plain histories: every point proved, none held. There the rules agree with it.
+//! Checks that the retention rules agree with real restic on simple histories, in which every
+//! backup is complete and none is held.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -12,7 +13,8 @@ use serde_json::Value;
 use tests::Cli;
 
 const ZONE: &str = "Europe/Berlin";
-/// In that zone: around midnight, New Year in the middle of a week, a leap day, and summer time.
+/// Local backup times around midnight, a midweek New Year, a leap day and a daylight saving
+/// transition.
 const TIMES: [&str; 14] = [
     "2026-06-30 23:30:00",
     "2026-07-01 00:30:00",
@@ -58,7 +60,7 @@ async fn retention_keeps_what_real_restic_keeps() {
     let zone = jiff::tz::TimeZoneDatabase::bundled().get(ZONE).expect("a zone");
     let mut moments = Vec::new();
     for time in TIMES {
-        // It passes over what lies in the future. 28 years earlier the calendar is the same.
+        // restic ignores snapshots in the future. The calendar 28 years earlier is identical.
         let time = format!("{}{}", time[..4].parse::<u16>().expect("a year") - 28, &time[4..]);
         restic(directory, &["backup", "--quiet", "--time", &time, "file"]).await;
         let local: jiff::civil::DateTime = time.parse().expect("a time");
@@ -93,7 +95,7 @@ async fn retention_keeps_what_real_restic_keeps() {
         let mut kept = BTreeSet::new();
         stay(&ours, policies.list[0].keep, &policies.zone, &mut |at, reason| {
             kept.insert(at);
-            // Which restic does from 0.17 on.
+            // restic also keeps the oldest snapshot, but only since version 0.17.
             if matches!(reason, Reason::Oldest(_)) {
                 theirs.insert(at);
             }

@@ -1,4 +1,5 @@
-//! Retention keeps the last good backup through damage, data loss and old agents, and `status` says so.
+//! Tests that retention keeps the last good backup despite damage, data loss and old agents, and
+//! that `status` reports these conditions.
 
 use std::path::Path;
 
@@ -15,7 +16,8 @@ use tests::{Agent, Answer, Cli, Fleet, S3, released, until};
 use crate::bucket::{is_settled, moved};
 use crate::retention::{agent_of, assert_restores, founded, numbers, until_left};
 
-/// The config bundle that a backup added to those of its parent: the largest one.
+/// Returns the ID of a backup's largest bundle, which is the config bundle that it added to those
+/// of its parent.
 async fn largest_bundle(fleet: &Fleet, number: u64) -> BundleId {
     let which = Some(v1::get_point_request::Which::Sequence(number));
     let request = v1::GetPointRequest { cluster_name: "harbour".into(), which, stale: false };
@@ -126,7 +128,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
         let full = Tree::read(&source);
         let tables = format!("[[sources]]\nkind = \"directory\"\npath = {source:?}\n");
         let mut agent = Agent::enrol_by(cli.by(program), fleet, &cluster, &source, &tables).await;
-        // A clock this far ahead used to make the coordinators refuse the agent's hold.
+        // A clock this far ahead used to make the coordinators reject the agent's hold.
         agent.kill();
         agent.set_clock_ahead(48);
         agent.start().await;
@@ -138,7 +140,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
         until_so("a finding holds backup 1", async || !holding(cli, &cluster).await.is_empty())
             .await;
 
-        // A reinstalled agent has lost its notes.
+        // A reinstalled agent has lost its state files.
         agent.kill();
         let _ = std::fs::remove_file(agent.directory().join("emptied.json"));
         agent.start().await;
@@ -190,7 +192,7 @@ async fn invariant_b6_last_good_backup_survives_every_agent_release() {
     }
 }
 
-/// The open findings of a cluster that hold its backup 1.
+/// Returns the open findings of a cluster that hold its backup 1.
 async fn holding(cli: &Cli, cluster: &str) -> Vec<Value> {
     let findings = cli.json(&["status"]).await["findings"].clone();
     let holds_first = |finding: &&Value| {

@@ -1,5 +1,5 @@
-//! Two of three coordinators return from old disk images (invariant R5). The simulation covers more
-//! interleavings: `tests/src/sim/rollback.rs`.
+//! Tests two of three coordinators being restored from old disk images (invariant R5). The
+//! simulation in `tests/src/sim/rollback.rs` covers more interleavings.
 
 use std::path::PathBuf;
 

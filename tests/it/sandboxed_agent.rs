@@ -1,4 +1,4 @@
-//! An agent in a sandbox that hides `/proc/sys`, as systemd's `ProcSubset=pid` does.
+//! Tests an agent in a sandbox that hides `/proc/sys`, as systemd's `ProcSubset=pid` does.
 
 use std::process::Command;
 
@@ -29,7 +29,8 @@ async fn sandboxed_agent_is_not_mistaken_for_a_copy_after_a_crash() {
     std::fs::write(files.join("conf"), "a = 1\n").expect("a file");
     let mut agent = Agent::enrol(&fleet, fleet.cluster(), &files, &[]).await;
     agent.kill();
-    // A new installation, so that the agent outside of the sandbox is not waited for.
+    // Start as a new installation, so that the agent does not wait for the instance that ran
+    // outside the sandbox.
     std::fs::remove_file(agent.directory().join("instance")).expect("removed");
     for _ in 0..2 {
         let log = agent.directory().join("log.json");

@@ -1,4 +1,4 @@
-//! Snapshots by schedule, into a directory and into a real S3 server.
+//! Tests scheduled coordinator snapshots, saved to a directory and to a real S3 server.
 
 use std::path::Path;
 use std::time::Duration;
@@ -34,7 +34,8 @@ async fn fleet_with(section: &str) -> Fleet {
     fleet
 }
 
-/// The last good snapshot, once it is so. One that failed is tried again after five minutes: who waits sees why.
+/// Waits until the last good snapshot satisfies `is_so`, and returns it. A failed snapshot is
+/// retried only after five minutes, so failures are printed to explain a timeout.
 async fn good(
     fleet: &Fleet,
     what: &str,
@@ -82,7 +83,7 @@ async fn schedule_saves_to_a_directory_reads_back_keeps_few_and_touches_nothing_
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
     let point = harbour.backup(&fleet.address(1), &[Content::file("a", &noise(50_000, 1))]).await;
     let row = good(&fleet, "one with the point", |row| row.log_index > point.log_index).await;
-    // It may have been thinned out by now, or be so in a moment.
+    // The snapshot may already have been pruned, or be pruned at any moment.
     let kept = tempfile::tempdir().expect("a directory");
     let path = kept.path().join(&row.name);
     if std::fs::hard_link(directory.path().join(&row.name), &path).is_ok() {
@@ -96,7 +97,7 @@ async fn schedule_saves_to_a_directory_reads_back_keeps_few_and_touches_nothing_
         let names = names.map(|e| e.expect("listed").file_name().into_string().expect("a name"));
         names.filter(|name| name.ends_with("Z.snapshot")).collect::<Vec<_>>()
     };
-    // The next leader goes on, and the directory does not fill.
+    // The next leader continues the schedule, and old snapshots are pruned.
     let leader = fleet.leader().await;
     fleet.node_mut(leader).kill();
     good(&fleet, "one of the next leader", |next| next.term > row.term).await;
@@ -105,7 +106,7 @@ async fn schedule_saves_to_a_directory_reads_back_keeps_few_and_touches_nothing_
     assert_eq!(std::fs::read_to_string(&foreign).expect("still there"), "mine");
     assert!(!leftover.exists());
 
-    // What a fleet without a schedule does not show is there.
+    // The snapshot metrics, which a fleet without a schedule lacks, are exported.
     let mut pages = String::new();
     for node in fleet.running() {
         pages.push_str(&tests::metrics::scrape(&fleet.node(node).metrics_address()).await);
@@ -114,7 +115,7 @@ async fn schedule_saves_to_a_directory_reads_back_keeps_few_and_touches_nothing_
         assert!(pages.contains(&format!("# TYPE {} ", metric.name)), "{}", metric.name);
     }
 
-    // A directory that is gone is a finding, which goes when it is there again.
+    // A missing directory raises a finding, which clears when the directory is back.
     let moved = directory.path().with_extension("moved");
     std::fs::rename(directory.path(), &moved).expect("moved");
     until("a failed snapshot is a finding", async || {
@@ -132,7 +133,7 @@ async fn schedule_saves_to_a_directory_reads_back_keeps_few_and_touches_nothing_
     .await;
 }
 
-/// Readers that take nothing hold a stream open each; the schedule's is its own.
+/// Stalled readers each hold a snapshot stream open. The schedule has a stream of its own.
 #[tokio::test]
 async fn schedule_saves_while_others_take_every_stream_there_is() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -140,7 +141,7 @@ async fn schedule_saves_while_others_take_every_stream_there_is() {
         format!("schedule = \"*/2 * * * * *\"\nto = \"file://{}\"\n", directory.path().display());
     let fleet = fleet_with(&section).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    // More than all the buffers on the way.
+    // Store more data than all buffers on the path can hold.
     let contents = [1, 2].map(|n| Content::file(&format!("file-{n}"), &noise(12 << 20, n)));
     harbour.backup(&fleet.address(1), &contents).await;
     let leader = fleet.address(fleet.leader().await);
@@ -164,7 +165,8 @@ async fn schedule_saves_while_others_take_every_stream_there_is() {
     drop(held);
 }
 
-/// Credentials come late and rotate: each snapshot is saved with those that the file holds by then.
+/// Credentials can arrive late and be rotated, so each snapshot uses the current contents of the
+/// file.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn schedule_reads_credentials_anew_for_each_snapshot() {
     let directory = tempfile::tempdir().expect("a directory");
@@ -194,7 +196,7 @@ async fn schedule_reads_credentials_anew_for_each_snapshot() {
     })
     .await;
 
-    // Coordinators that were set up anew and know of no schedule do not keep that to themselves.
+    // Coordinators that were reconfigured without the schedule raise a finding.
     let unscheduled = "snapshot-unscheduled".to_owned();
     for (from, to, stands) in [
         (format!("[snapshots]\n{section}"), "".to_owned(), true),
@@ -216,15 +218,16 @@ async fn schedule_reads_credentials_anew_for_each_snapshot() {
     }
 }
 
-/// Nothing is wrong with the target when the coordinators were out of touch for a moment: nobody waits for five
-/// minutes then.
+/// A brief loss of quorum is not a fault of the snapshot target, so the retry does not wait five
+/// minutes.
 #[tokio::test(flavor = "multi_thread", worker_threads = 1)]
 async fn schedule_begins_anew_when_the_leader_did_not_lead_to_the_end() {
     let directory = tempfile::tempdir().expect("a directory");
     let schedule = "schedule = \"*/2 * * * * *\"\ninclude_bundles = true";
     let to = directory.path().display();
     let mut fleet = prepared(&format!("{schedule}\nto = \"file://{to}\"\n")).await;
-    // Followers that stood still would elect another leader, who saves it as any other.
+    // With the default timeout, the paused followers would elect another leader, which would save
+    // the snapshot normally.
     let leader = 1;
     let patient = "[raft]\nelection_timeout_min_ms = 59000\nelection_timeout_max_ms = 60000";
     for node in Fleet::others(leader) {
@@ -234,11 +237,12 @@ async fn schedule_begins_anew_when_the_leader_did_not_lead_to_the_end() {
     fleet.ready().await;
     fleet.lead(leader).await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
-    // Sent for long enough to be caught in the middle.
+    // Store enough data that the snapshot can be interrupted.
     let contents = [1, 2].map(|n| Content::file(&format!("file-{n}"), &noise(12 << 20, n)));
     harbour.backup(&fleet.address(leader), &contents).await;
     let log = fleet.node(leader).log();
-    // The first of these events from a place in the log on, with its own place.
+    // Waits for the first of these events at or after position `from` in the log, and returns its
+    // position and name.
     let next = async |from: usize, names: &[&str]| {
         until(&names.join(" or "), async || {
             let events = log.events().into_iter().enumerate().skip(from);
@@ -247,7 +251,7 @@ async fn schedule_begins_anew_when_the_leader_did_not_lead_to_the_end() {
         })
         .await
     };
-    // Once more where it was sealed before they stood still.
+    // Retry if the snapshot finished before the followers were paused.
     until_so("one that was begun anew is saved", async || {
         let (begin, _) = next(log.events().len(), &[BEGAN]).await;
         for node in Fleet::others(leader) {
@@ -266,7 +270,8 @@ async fn schedule_begins_anew_when_the_leader_did_not_lead_to_the_end() {
 async fn schedule_saves_to_a_bucket_and_a_killed_leader_leaves_nothing_that_counts() {
     let directory = tempfile::tempdir().expect("a directory");
     let s3 = S3::start(directory.path());
-    // The store hangs before anything is saved: the first leader is caught in the middle.
+    // The S3 server hangs before anything is saved, so the first leader is killed during a
+    // snapshot.
     s3.set(Mood::Stuck);
     let section = format!("schedule = \"0 0 1 1 *\"\n{}", s3.config("to", "snapshots"));
     let mut fleet = fleet_with(&section).await;

@@ -1,4 +1,5 @@
-//! Completion in real shells, on a terminal, with the names of a real fleet; and with a fleet that is away.
+//! Tests shell completion in real shells on a terminal, with names from a running fleet and with an
+//! unreachable fleet.
 
 use std::io::Write;
 use std::path::Path;
@@ -12,7 +13,8 @@ use tests::{Agent, Cli, Shared};
 
 use crate::enroll::text;
 
-/// A program at home in a directory, which finds ours by its name.
+/// Builds a command that uses `home` as its home and working directory, with `strongroom` on its
+/// `PATH`.
 fn at_home(program: &str, home: &Path) -> Command {
     let ours = tests::binary::strongroom();
     let path = format!("{}:/usr/bin:/bin", text(ours.parent().expect("a directory")));
@@ -21,11 +23,11 @@ fn at_home(program: &str, home: &Path) -> Command {
     command
 }
 
-/// What lines have become after a Tab at the end of each.
+/// Returns each line as it is after pressing Tab at its end.
 async fn completed(shell: &str, home: &Path, lines: &[String]) -> Vec<String> {
     let (start, first) = match shell {
         "bash" => ("bash --norc -i", "source <(strongroom completion bash)"),
-        // As the packages have it.
+        // Load the completion from `fpath`, as the packages install it.
         _ => (
             "zsh -f -i",
             "strongroom completion zsh > _strongroom; fpath+=$PWD; autoload compinit; compinit -uD; bindkey -e",
@@ -55,7 +57,7 @@ async fn shells_complete_verbs_options_paths_clusters_and_points() {
     }
     let home = fleet.scratch("home");
     let viewer = fleet.operator(Role::Viewer);
-    // The first of them is away.
+    // The first address is unreachable.
     let addresses = [vec!["127.0.0.1:1".to_owned()], fleet.addresses()].concat();
     let _ = Cli::for_fleet(&home.join(".config/strongroom"), &addresses, viewer.files());
     std::fs::write(home.join("my kek.key"), "").expect("written");
@@ -80,7 +82,7 @@ async fn shells_complete_verbs_options_paths_clusters_and_points() {
     let typed: Vec<String> = cases.iter().map(|case| format!("strongroom {}", case.0)).collect();
     let wanted: Vec<String> = cases.iter().map(|case| format!("strongroom {}", case.1)).collect();
     for shell in ["bash", "zsh"] {
-        // A machine under load may take longer than a Tab waits.
+        // Retry, because a loaded machine may exceed the completion timeout.
         let mut got = Vec::new();
         for _ in 0..5 {
             if got != wanted {
@@ -101,7 +103,7 @@ async fn shells_complete_verbs_options_paths_clusters_and_points() {
         points.eq([format!("{name}@2"), format!("{name}@1")])
     })
     .await;
-    // Bash replaces only what follows the `@`, or begins with it.
+    // Bash replaces only the part of the word that starts at the `@`.
     until_so("bash is offered what it replaces", async || {
         let mut asks = at_home("strongroom", &home);
         let line = format!("strongroom backup show {name}@");
@@ -110,7 +112,8 @@ async fn shells_complete_verbs_options_paths_clusters_and_points() {
     })
     .await;
 
-    // One that takes the connection and says nothing, one that refuses it, and no directory at all.
+    // Try a server that accepts the connection but never responds, one that refuses it, and a
+    // missing operator directory.
     let mute = std::net::TcpListener::bind("127.0.0.1:0").expect("a port");
     let away = [mute.local_addr().expect("an address").to_string(), "127.0.0.1:1".to_owned()];
     let _ = Cli::for_fleet(&home.join("away"), &away, viewer.files());

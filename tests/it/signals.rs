@@ -1,4 +1,5 @@
-//! Signals that a service meets in its life. None ends it without a word, and it looks at its files anew when told.
+//! Tests signal handling in the coordinator and agent. Unexpected signals are logged and ignored,
+//! `SIGHUP` rechecks the config and certificate, and `SIGUSR1` reopens the log.
 
 use std::process::Stdio;
 
@@ -30,7 +31,7 @@ async fn signals_of_a_services_life_end_nothing_and_a_reload_looks_at_log_config
             log.named("signal_ignored").len() == 5
         })
         .await;
-        // A terminal that is closed, or a reload: nothing has changed.
+        // `SIGHUP` comes from a closed terminal or a reload. Nothing has changed yet.
         send(*process, Signal::HUP);
         log.wait_for("config_unchanged", |_| true).await;
         log.wait_for("certificate_unchanged", |_| true).await;
@@ -41,7 +42,8 @@ async fn signals_of_a_services_life_end_nothing_and_a_reload_looks_at_log_config
         send(*process, Signal::USR1);
         log.wait_for("log_reopened", |_| true).await;
 
-        // A config with a fault would keep it from starting again, and it says so; the right one, once changed.
+        // An invalid config, which would prevent a restart, is reported. So is a valid config that
+        // has changed.
         let text = std::fs::read_to_string(config).expect("a config");
         std::fs::write(config, format!("typo = 1\n{text}")).expect("written");
         send(*process, Signal::HUP);
@@ -50,14 +52,14 @@ async fn signals_of_a_services_life_end_nothing_and_a_reload_looks_at_log_config
         send(*process, Signal::HUP);
         log.wait_for("config_changed", |_| true).await;
     }
-    // Another certificate of the same party, as people's own tools put it there.
+    // Replace the certificate with a new one for the same principal, as external tooling would.
     let node = proto::identity::Party::Coordinator(proto_types::NodeId::new(1));
     let _ = fleet.pki.issue("node-1", node);
     send(fleet.node(1).process_id(), Signal::HUP);
     fleet.node(1).log().wait_for("certificate_reread", |_| true).await;
     agent.backup().await;
 
-    // Nobody reads the log of the third any more.
+    // Close the pipe to which node 3 writes its log.
     assert!(fleet.node_mut(3).stop().await.success());
     let mut command = fleet.node(3).command();
     let mut third = command

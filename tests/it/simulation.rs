@@ -1,18 +1,21 @@
-//! Simulated fleets under faults. More seeds: `cargo run --release -p tests --bin sim -- --seeds 0..2000`.
+//! Runs simulated fleets under faults. To run more seeds:
+//! `cargo run --release -p tests --bin sim -- --seeds 0..2000`.
 
 use std::process::{Child, Command, Stdio};
 
 use tests::sim::{self, Report};
 
-/// Simulated milliseconds of faults in each seed: these programs are not optimised.
+/// Simulated duration of the fault phase per seed, in milliseconds. It is short because test builds
+/// are not optimized.
 const FAULTS_MS: u64 = 15_000;
 
-/// Runs a seed in a thread of its own: what a simulation draws belongs to its thread.
+/// Runs a seed on its own thread, because a simulation's random state is thread-local.
 fn run(seed: u64) -> std::thread::JoinHandle<Report> {
     std::thread::spawn(move || sim::run(seed, FAULTS_MS, false))
 }
 
-/// The log of a seed. Each in a process of its own: one process has things that all its threads share.
+/// Starts a traced run of a seed. It needs its own process, because threads share some process-wide
+/// state.
 fn trace(seed: u64) -> Child {
     Command::new(env!("CARGO_BIN_EXE_sim"))
         .args(["--seed", &seed.to_string(), "--faults", &(FAULTS_MS / 1000).to_string(), "--trace"])
@@ -26,7 +29,7 @@ fn log_of(run: Child) -> Vec<String> {
     let done = run.wait_with_output().expect("its log");
     let text = String::from_utf8(done.stdout).expect("UTF-8");
     assert!(done.status.success(), "{text}");
-    // What it says of all its seeds has the time that they took.
+    // Drop the summary line, which contains the elapsed time.
     text.lines().filter(|line| !line.contains(" seeds")).map(str::to_owned).collect()
 }
 
@@ -41,7 +44,7 @@ fn simulation_the_same_seed_gives_the_same_log() {
 
 #[test]
 fn simulation_a_leader_that_lost_its_majority_keeps_nobody_from_electing() {
-    // In a thread of its own, as all of them.
+    // Every simulation needs its own thread.
     let took = std::thread::spawn(|| sim::part_the_leader(1)).join().unwrap();
     assert!(matches!(took, Ok(..20_000)), "{took:?}");
 }
@@ -49,7 +52,7 @@ fn simulation_a_leader_that_lost_its_majority_keeps_nobody_from_electing() {
 #[test]
 fn simulation_eight_seeds_lose_nothing_and_heal() {
     let mut pruned = 0;
-    // Two at a time: a build machine has two cores.
+    // Run two at a time, because build machines have two cores.
     for seeds in (3..=10).collect::<Vec<u64>>().chunks(2) {
         let runs: Vec<_> = seeds.iter().map(|seed| run(*seed)).collect();
         for report in runs.into_iter().map(|run| run.join().unwrap()) {

@@ -1,5 +1,5 @@
-//! Snapshots of the coordinators are of one leader from the first byte to the last, or they are
-//! none (invariant S1).
+//! Tests coordinator snapshots. A snapshot is valid only if one leader produced it from the first
+//! byte to the last (invariant S1).
 
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -15,10 +15,10 @@ use tests::{Agent, Answer, Cli, Fleet, RawCluster};
 use crate::inside::Inside;
 use tests::points::noise;
 
-/// More than all the buffers between the leader's disk and the file.
+/// Amount of test data. It exceeds all buffers between the leader's disk and the output file.
 const BYTES: usize = 40 << 20;
 
-/// A fleet with enough sealed bytes that a throttled reader is busy for some seconds.
+/// Starts a fleet with enough data to keep a throttled reader busy for several seconds.
 async fn loaded() -> (Fleet, RawCluster) {
     let fleet = Fleet::start().await;
     let mut harbour = RawCluster::register(&fleet, "harbour").await;
@@ -33,7 +33,7 @@ fn cli_at(fleet: &Fleet, name: &str, addresses: &[String]) -> Cli {
     Cli::for_fleet(&fleet.scratch(name), addresses, operator.files())
 }
 
-/// What is written of it so far.
+/// Returns the `.partial` file of a snapshot that is being saved to `out`.
 fn partial(out: &Path) -> Option<PathBuf> {
     let name = out.file_name().expect("a name").to_str().expect("a plain name").to_owned();
     let directory = std::fs::read_dir(out.parent().expect("a directory")).expect("listed");
@@ -62,7 +62,7 @@ async fn snapshot_is_saved_through_any_node_and_inspected_without_one() {
     let cli = cli_at(&fleet, "operator", &[fleet.address(follower)]);
     let saved = cli.json(&["snapshot", "save", &out("a.snapshot"), "--include-bundles"]).await;
     assert_eq!(saved["verdict"], "good");
-    // Unless another was elected meanwhile.
+    // Another leader may have been elected in the meantime.
     assert!(
         [leader, fleet.leader().await].map(serde_json::Value::from).contains(&saved["leader_id"])
     );
@@ -72,10 +72,10 @@ async fn snapshot_is_saved_through_any_node_and_inspected_without_one() {
     let small = cli.json(&["snapshot", "save", &out("b.snapshot")]).await;
     assert_eq!((&small["includes_bundles"], &small["bundles"]), (&false.into(), &0.into()));
     assert!(small["bytes"].as_u64() < Some(100_000), "{small}");
-    // Never over a file.
+    // An existing file is never overwritten.
     let refused = cli.run(&["snapshot", "save", &out("b.snapshot")]).await;
     refused.assert_refused("an existing file", Code::AlreadyExists, &["b.snapshot"]);
-    // Not for viewers: it is the whole state.
+    // Viewers cannot save a snapshot, because it contains the entire state.
     let viewer = fleet.operator(Role::Viewer);
     let viewer = Cli::for_fleet(&fleet.scratch("viewer"), &fleet.addresses(), viewer.files());
     let refused = viewer.run(&["snapshot", "save", &out("c.snapshot")]).await;
@@ -85,7 +85,7 @@ async fn snapshot_is_saved_through_any_node_and_inspected_without_one() {
     let alone = Cli::alone();
     let seen = alone.json(&["snapshot", "inspect", &out("a.snapshot")]).await;
     assert_eq!(seen["sums_sha256"], saved["sums_sha256"]);
-    // A flipped bit, a lost end.
+    // A flipped bit and truncation are both detected.
     let mut bytes = std::fs::read(out("a.snapshot")).expect("the file");
     let middle = bytes.len() / 2;
     bytes[middle] ^= 1;
@@ -95,15 +95,15 @@ async fn snapshot_is_saved_through_any_node_and_inspected_without_one() {
     std::fs::write(out("short.snapshot"), &bytes[..middle]).expect("written");
     let refused = alone.run(&["snapshot", "inspect", &out("short.snapshot")]).await;
     refused.assert_refused("a short file", Code::Damaged, &["truncated"]);
-    // Without any coordinator there is no snapshot, and no file.
+    // If no coordinator is reachable, the command fails and leaves no file.
     let refused = cli.run(&["snapshot", "save", &out("d.snapshot")]).await;
     refused.assert_refused("nobody there", Code::Unavailable, &["cannot connect"]);
     assert!(!Path::new(&out("d.snapshot")).exists());
     assert_eq!(partial(Path::new(&out("d.snapshot"))), None, "nothing half-done stays");
 }
 
-/// Saves slowly while something happens to the leader. It must say that it began again. Gives what is in
-/// the file, and who led before.
+/// Saves a throttled snapshot while `happens` disrupts the leader, and asserts that the CLI reports
+/// a retry. Returns the output of `snapshot inspect` and the ID of the original leader.
 async fn save_while(
     fleet: &mut Fleet,
     via: u64,
@@ -114,7 +114,7 @@ async fn save_while(
     let out = fleet.scratch("snapshots").join(format!("{name}.snapshot"));
     let via = if via == 0 { leader } else { via };
     let mut addresses = fleet.addresses();
-    // The first address is asked first; the others are there for the retry.
+    // The CLI tries the first address first, and uses the others for the retry.
     let first = fleet.address(via);
     addresses.retain(|address| *address != first);
     addresses.insert(0, first);
@@ -146,7 +146,7 @@ async fn invariant_s1_a_leader_paused_past_an_election_seals_nothing() {
     let (mut fleet, _) = loaded().await;
     let (saved, old) = save_while(&mut fleet, 0, "paused", async |fleet, leader| {
         fleet.node_mut(leader).pause();
-        // The others elect one of them, and the paused one wakes up with the stream still open.
+        // The others elect a new leader, and the old one resumes with the stream still open.
         let others = Fleet::others(leader);
         let viewer = fleet.operator(Role::Viewer);
         until_so("another leads", async || {
@@ -165,7 +165,7 @@ async fn invariant_s1_a_leader_paused_past_an_election_seals_nothing() {
 #[tokio::test]
 async fn invariant_s1_a_leader_that_was_deposed_and_leads_again_seals_nothing() {
     let (mut fleet, _) = loaded().await;
-    // By the same node, but in another term than the one the first bytes were read in.
+    // The same node leads again, but in a later term than the one in which the snapshot started.
     save_while(&mut fleet, 0, "again", async |fleet, leader| {
         let other = Fleet::others(leader)[0];
         for node in [other, leader] {
@@ -180,7 +180,7 @@ async fn invariant_s1_a_new_leader_first_applies_what_was_acknowledged_before_it
     let mut inside = Inside::start().await;
     inside.lead(1).await;
     RawCluster::register(&inside.fleet, "early").await;
-    // Node 2 has the next entries in its log, and not in its state.
+    // Node 2 appends the next entries to its log but does not apply them.
     inside.brake(2).set(true);
     RawCluster::register(&inside.fleet, "late").await;
     let admin = inside.fleet.operator(Role::Admin);
@@ -213,8 +213,8 @@ async fn invariant_s1_a_leader_that_is_killed_leaves_no_good_file() {
     assert_ne!(saved["leader_id"], old, "{saved}");
 }
 
-/// A reader who takes his time is at the beginning when the wraps of a point are to be replaced: the old
-/// ones stay until he has them.
+/// A key rotation tries to replace a backup's wrapped keys while a slow reader has just started a
+/// snapshot. The old wrapped keys must stay until the reader has them.
 #[tokio::test]
 async fn invariant_b2_bundles_stay_while_a_snapshot_reads_them() {
     let fleet = Fleet::start_calm().await;

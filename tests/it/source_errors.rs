@@ -1,4 +1,5 @@
-//! The reason why a source failed is shown on the agent's machine, and never reaches a coordinator.
+//! Tests that the cause of a source failure is shown on the agent's machine and never reaches a
+//! coordinator.
 
 use proto_types::Code;
 use tests::ports::Port;
@@ -17,7 +18,7 @@ async fn invariant_k1_command_stderr_is_reported_only_locally() {
     );
     let agent = Agent::enrol_with(&fleet, fleet.cluster(), &place, &sources).await;
     agent.backup().await;
-    // This one is committed as unchanged.
+    // The second backup is committed as unchanged.
     let done = agent.try_backup().await;
     done.assert_refused("a failed command", Code::Partial, &["shop", "exit code 3", reason]);
     let skipped = std::fs::read_to_string(agent.directory().join("skipped.txt")).expect("a list");

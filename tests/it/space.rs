@@ -1,5 +1,5 @@
-//! No space: under the bundles a node refuses and takes again by itself; under its log or state
-//! it stops, says why, and goes on where it was once there is room.
+//! Tests full disks. Without space for bundles, a node rejects uploads and recovers automatically.
+//! Without space for its log or state, it exits with the cause and resumes once space is freed.
 
 use proto::identity::Role;
 use proto::v1;
@@ -27,7 +27,7 @@ fn free(tmpfs: &Tmpfs) -> u64 {
 async fn bad_input_no_space_under_the_bundles_is_refused_and_over_by_itself() {
     let settings = Settings { disk_reserve_bytes: RESERVE, ..Settings::default() };
     let mut fleet = Fleet::prepare(settings).await;
-    // A log segment is 16 MiB, made in advance, and another may be.
+    // A log segment is 16 MiB and is preallocated, and there may be a second one.
     let disk = fleet.directory().join("small-disk");
     let Some(tmpfs) = Tmpfs::mount(&disk, 64) else {
         return skip("bad_input_no_space_under_the_bundles", "mounting is not permitted");
@@ -38,7 +38,7 @@ async fn bad_input_no_space_under_the_bundles_is_refused_and_over_by_itself() {
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
     cluster.backup(&fleet.address(3), &[Content::file("a", b"while there is room")]).await;
 
-    // Filled up to half of the reserve: the log still has room, bundles have none.
+    // Leave half of the reserve free: there is space for the log, but not for bundles.
     let ballast = tmpfs.path().join("ballast");
     let length = free(&tmpfs) - RESERVE / 2;
     std::fs::write(&ballast, vec![1; usize::try_from(length).expect("small")]).expect("written");
@@ -53,7 +53,7 @@ async fn bad_input_no_space_under_the_bundles_is_refused_and_over_by_itself() {
     );
     assert!(!fleet.node(3).bundle_path(files.config.id()).exists());
 
-    // Through another node the backup goes on: a majority has room.
+    // The backup succeeds through another node, because a quorum has space.
     for sealed in files.all() {
         let holders = cluster.upload_patiently(&fleet.address(1), &lease, sealed).await;
         assert_eq!(holders, [1, 2]);
@@ -61,7 +61,8 @@ async fn bad_input_no_space_under_the_bundles_is_refused_and_over_by_itself() {
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let point = cluster.commit(&fleet.address(1), request).await.expect("committed");
 
-    // Small points come by the log, where it could not say no: they do no more.
+    // Small backups carry their bundles in the Raft log, where the full node could not reject them.
+    // They must now be uploaded first.
     until("points that bring their bundles along are refused", async || {
         let files = cluster.seal(&[Content::file("a", b"small")]);
         let mut changed = cluster.changed(&files);
@@ -76,14 +77,14 @@ async fn bad_input_no_space_under_the_bundles_is_refused_and_over_by_itself() {
     })
     .await;
 
-    // People hear that, and not of a damaged bundle for each that there is no room for.
+    // There is one finding for the full disk, not one for each bundle that does not fit.
     let told = async |fleet: &Fleet| {
         let findings = fleet.status(1).await.findings;
         findings.into_iter().map(|finding| finding.kind).collect::<Vec<_>>()
     };
     until_so("the disk is a finding", async || told(&fleet).await == ["disk-full"]).await;
 
-    // Room again: the full node takes bundles again, and fetches what it missed.
+    // Once space is freed, the node accepts bundles again and fetches those that it missed.
     std::fs::remove_file(&ballast).expect("removed");
     until_so("nobody has to do anything", async || told(&fleet).await.is_empty()).await;
     for bundle in bundles_of(&point) {
@@ -97,7 +98,7 @@ async fn bad_input_no_space_under_the_bundles_is_refused_and_over_by_itself() {
 
 #[tokio::test]
 async fn bad_input_no_space_under_the_log_stops_the_node_which_says_so_and_loses_nothing() {
-    // Without room of its own on the disk.
+    // Disable the disk reserve.
     let settings = Settings {
         snapshot_every_entries: 20,
         snapshot_keep_entries: 5,
@@ -110,7 +111,7 @@ async fn bad_input_no_space_under_the_log_stops_the_node_which_says_so_and_loses
         return skip("bad_input_no_space_under_the_log", "mounting is not permitted");
     };
 
-    // Not even a new log fits: it does not start, and says why.
+    // If not even a new log fits, the node fails to start and reports the cause.
     tmpfs.fill("ballast");
     fleet.node_mut(3).move_data(&tmpfs.path().join("data"));
     let mut command = fleet.node(3).command();
@@ -119,7 +120,7 @@ async fn bad_input_no_space_under_the_log_stops_the_node_which_says_so_and_loses
     let shown = tmpfs.path().display().to_string();
     done.assert_refused("starting on a full disk", Code::NoSpace, &[&shown]);
 
-    // With room it does, and an interrupted first start is no obstacle.
+    // With space, it starts despite the interrupted first start.
     std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
     fleet.start_all();
     fleet.ready().await;
@@ -127,7 +128,8 @@ async fn bad_input_no_space_under_the_log_stops_the_node_which_says_so_and_loses
     cluster.backup(&fleet.address(3), &[Content::file("a", b"acknowledged")]).await;
     fleet.caught_up(3).await;
 
-    // The disk fills up while it runs: the next thing it must keep stops it, and only it.
+    // The disk fills up while the node runs. Its next durable write stops it, and the other nodes
+    // keep running.
     tmpfs.fill("ballast");
     let mut written = 0;
     let mut ended = None;
@@ -169,7 +171,7 @@ async fn bad_input_no_space_under_the_log_stops_the_node_which_says_so_and_loses
     fleet.node_mut(3).kill();
     let point = cluster.backup(&fleet.address(2), &[Content::file("a", b"by the others")]).await;
 
-    // Room again, started again: it has all it had, and catches up.
+    // After space is freed and the node is restarted, it has all its data and catches up.
     std::fs::remove_file(tmpfs.path().join("ballast")).expect("removed");
     fleet.start_node(3).await;
     fleet.caught_up(3).await;
@@ -217,7 +219,8 @@ async fn bad_input_disks_that_others_have_filled_to_the_last_byte_end_no_coordin
     };
     until_so("all three are findings", async || kinds(&fleet).await == ["disk-full"; 3]).await;
 
-    // Whatever becomes free, others take it at once; snapshots and the log go on all the same.
+    // Other processes immediately take any space that is freed. Raft snapshots and log writes still
+    // succeed.
     for written in 0..150_u64 {
         fill();
         let finding = v1::Finding {
@@ -241,7 +244,7 @@ async fn bad_input_disks_that_others_have_filled_to_the_last_byte_end_no_coordin
     for id in tests::fleet::NODES {
         fleet.node_mut(id).require_running();
     }
-    // Started again on the full disk, it has what it had.
+    // A node that restarts on the full disk has all its data.
     assert!(fleet.node_mut(2).stop().await.success());
     fill();
     fleet.start_node(2).await;
@@ -255,7 +258,7 @@ async fn bad_input_disks_that_others_have_filled_to_the_last_byte_end_no_coordin
     drop(fleet);
 }
 
-/// Text that does not compress much.
+/// Returns text that compresses poorly.
 fn noise_text(length: usize, seed: u64) -> String {
     hex::encode(noise(length / 2, seed))
 }
@@ -266,7 +269,7 @@ async fn bad_input_no_space_for_the_leaders_snapshot_stops_the_node_until_there_
         Settings { snapshot_every_entries: 20, snapshot_keep_entries: 5, ..Settings::default() };
     let mut fleet = Fleet::start_with(settings).await;
     let mut cluster = RawCluster::register(&fleet, "harbour").await;
-    // From now on its snapshots have a small disk of their own.
+    // Move the node's snapshot directory to a small file system of its own.
     assert!(fleet.node_mut(3).stop().await.success());
     let snapshots = fleet.node(3).data().join("snapshots");
     let before = fleet.directory().join("snapshots-before");
@@ -281,7 +284,7 @@ async fn bad_input_no_space_for_the_leaders_snapshot_stops_the_node_until_there_
     fleet.start_node(3).await;
     fleet.caught_up(3).await;
 
-    // What it misses is not in the others' logs any more.
+    // Let the other nodes purge the log entries that node 3 misses.
     fleet.node_mut(3).pause();
     tmpfs.fill("ballast");
     for round in 0..40_u8 {
@@ -324,7 +327,7 @@ async fn bad_input_no_space_under_an_agent_is_a_finding_until_there_is_room() {
         if point == 3 {
             assert_eq!(agent.backup().await, 2, "nothing of the others was kept");
         }
-        // Also before anybody asks for another backup.
+        // The finding also clears without another backup.
         until_so("it is over by itself", async || !is_told().await).await;
     }
     drop(agent);

@@ -1,5 +1,5 @@
-//! Config files that make no sense, at process level: the message names file, line, key and what
-//! to do, and the exit code is that of the stable code.
+//! Tests process startup with invalid config files and keys. The error names the file, line, key
+//! and fix, and the exit code matches the stable error code.
 
 use proto::identity::{Party as Who, Role};
 use proto_types::{Code, NodeId};
@@ -7,7 +7,8 @@ use tests::cli::Problems;
 use tests::wait::until_so;
 use tests::{Agent, Cli, Fleet, Settings};
 
-/// A row: what, the text in the config, what stands there instead, what the message must contain.
+/// A test case: its description, the config text to replace, the replacement, and the substrings
+/// that the error must contain.
 type Row = (&'static str, &'static str, &'static str, &'static [&'static str]);
 
 #[tokio::test]
@@ -64,7 +65,7 @@ async fn bad_input_a_coordinators_config_is_refused_with_place_and_remedy() {
         assert!(!fleet.node(1).data().exists(), "{what}: nothing was begun");
     }
     problems.assert_none();
-    // A config that is not there, a certificate of somebody else.
+    // A missing config file, and another node's certificate.
     let done = Cli::alone().run(&["coordinator", "run", "--config", "/nowhere/c.toml"]).await;
     done.assert_refused("no file", Code::InvalidConfig, &["/nowhere/c.toml", "check the path"]);
     let _ = fleet.pki.issue("node-1", Who::Coordinator(NodeId::new(2)));
@@ -98,22 +99,23 @@ async fn bad_input_an_agents_config_and_keys_are_refused_with_place_and_remedy()
     done.assert_refused("an unknown key", Code::InvalidConfig, &[&shown, "state_dri", ":3"]);
     std::fs::write(&config, &original).expect("written");
 
-    // Another key in the KEK's place is a mistake, and nothing is made in its stead. One that is gone, cut or
-    // damaged is made anew, and a person told: `key_life`.
+    // A different type of key in place of the cluster key is an error, and the file is not
+    // replaced. A missing, truncated or damaged cluster key is recreated and reported instead; see
+    // `key_life`.
     let kek = agent.kek();
     let whole = std::fs::read_to_string(&kek).expect("read");
     let other = std::fs::read(agent.directory().join("signing.key")).expect("read");
     std::fs::write(&kek, &other).expect("written");
     agent.cli.run(&run).await.assert_refused("another key", Code::WrongKey, &["kek.key"]);
     assert_eq!(std::fs::read(&kek).expect("read"), other, "it is left as it was");
-    // A damaged signing key is a person's to look at.
+    // A damaged signing key needs manual intervention.
     let signing = agent.directory().join("signing.key");
     let text = String::from_utf8(other.clone()).expect("text");
     std::fs::write(&kek, &whole).expect("written");
     std::fs::write(&signing, flip_last_digit(&text)).expect("written");
     agent.cli.run(&run).await.assert_refused("a damaged key", Code::Damaged, &["signing.key"]);
     std::fs::write(&signing, &other).expect("written");
-    // A directory where no keys were ever made.
+    // A state directory that never had keys.
     let nowhere = fleet.scratch("nowhere");
     let elsewhere = format!("state_dir = {:?}", nowhere.display().to_string());
     std::fs::write(&config, original.replace("state_dir = \".\"", &elsewhere)).expect("written");
@@ -124,19 +126,19 @@ async fn bad_input_an_agents_config_and_keys_are_refused_with_place_and_remedy()
     );
     std::fs::write(&config, &original).expect("written");
 
-    // Init does not write over keys.
+    // `agent init` does not overwrite keys.
     let directory = agent.directory().display().to_string();
     let done = agent.cli.run(&["agent", "init", "--dir", &directory]).await;
     done.assert_refused("init over keys", Code::AlreadyExists, &["kek.key"]);
 
-    // With the KEK put back it goes on where it was.
+    // With the original cluster key, the agent continues its sequence of backups.
     std::fs::write(&kek, &whole).expect("written");
     agent.start().await;
     assert_eq!(agent.backup().await, 2);
-    // A second agent of the same directory is refused while the first one runs.
+    // A second agent cannot use the directory while the first is running.
     agent.cli.run(&run).await.assert_refused("a second agent", Code::Busy, &[&directory]);
 
-    // The operator's directory.
+    // Errors in the operator directory.
     let empty = fleet.scratch("empty").display().to_string();
     let done = Cli::alone().run(&["--operator-dir", &empty, "status"]).await;
     done.assert_refused("no operator.toml", Code::InvalidConfig, &["operator.toml", "--operator"]);
@@ -163,7 +165,7 @@ async fn backup_now_waits_while_the_agent_opens_its_session() {
         fleet.node_mut(node).pause();
     }
     agent.start().await;
-    // Linux lists sockets by the name that they were bound to, which was another.
+    // Linux lists a socket under the name that it was bound to, before it was renamed.
     let directory = agent.directory().display().to_string();
     let parts = [" 03 ", &directory, "agent.sock.new"];
     let is_connected = || {
@@ -171,7 +173,7 @@ async fn backup_now_waits_while_the_agent_opens_its_session() {
         all.lines().any(|line| parts.iter().all(|part| line.contains(part)))
     };
     until_so("nobody is connected to the agent", async || !is_connected()).await;
-    // Nobody answers the agent until it was asked.
+    // Keep the coordinators paused until the CLI has connected to the agent.
     let resumed = async {
         until_so("the agent is asked", async || is_connected()).await;
         for node in 1..=3 {
@@ -182,7 +184,7 @@ async fn backup_now_waits_while_the_agent_opens_its_session() {
     assert_eq!(done.success().json()["sequence"], 2);
 }
 
-/// The same key file with another last digit of its first key.
+/// Returns the key file with the last digit of its first key changed.
 fn flip_last_digit(text: &str) -> String {
     let mut lines: Vec<String> = text.lines().map(str::to_owned).collect();
     let line = lines

@@ -1,4 +1,5 @@
-//! `strongroom status` with real coordinators: its sentence, and what it says without a majority.
+//! Tests `strongroom status` against real coordinators: the summary line, and the output without a
+//! quorum.
 
 use std::time::{Duration, Instant};
 
@@ -6,10 +7,11 @@ use proto_types::Code;
 use tests::sealed::Content;
 use tests::{Cli, Fleet, RawCluster};
 
-/// Two seconds, and what a machine adds that runs other fleets; a client that waits takes fifteen.
+/// Time limit for `status`: two seconds plus a margin for a busy machine. A client that waits for a
+/// leader takes 15 seconds.
 const SOON: Duration = Duration::from_secs(8);
 
-/// The summary is the last line.
+/// Returns the summary, which is the last line of the output.
 pub(crate) fn summary(output: &str) -> &str {
     output.lines().last().unwrap_or_default()
 }
@@ -35,7 +37,7 @@ async fn status_ends_with_summary_and_names_unreachable_coordinators() {
     assert_eq!(status["summary"], "all 2 clusters have a complete backup from the last 24 hours");
     assert_eq!(status["clusters_behind"], serde_json::json!([]));
 
-    // The one that is asked first hangs, and a majority is left.
+    // The first coordinator that the CLI tries hangs, but a quorum remains.
     fleet.caught_up(3).await;
     fleet.lead(3).await;
     fleet.node_mut(1).pause();
@@ -50,7 +52,7 @@ async fn status_ends_with_summary_and_names_unreachable_coordinators() {
     let hangs =
         format!("coordinator-1 at {}: accepts connections but does not respond", fleet.address(1));
     let refuses = format!("coordinator-2 at {}: connection refused", fleet.address(2));
-    // On a busy machine the last one may be slow, too.
+    // Retry, because the last coordinator may also be slow on a busy machine.
     let done = tests::wait::until("it is told soon", async || {
         let (done, took) = screen(&[]).await;
         (took < SOON && !done.stdout.is_empty()).then_some(done)

@@ -1,5 +1,5 @@
-//! The product's own story on real and on nasty input. On much of it:
-//! `cargo run --release -p tests --bin stories`.
+//! Tests the full backup and restore round trip on real input and on edge cases. For large inputs,
+//! run `cargo run --release -p tests --bin stories`.
 
 use std::ffi::OsString;
 use std::os::unix::ffi::OsStringExt;

@@ -1,4 +1,4 @@
-//! What this run could not show, in one place for whoever reads the output.
+//! Prints a summary of the tests that were skipped or reduced because prerequisites are missing.
 
 use tests::skip::{conditions, say};
 

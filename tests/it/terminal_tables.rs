@@ -1,4 +1,5 @@
-//! Every command that prints a table shows the same rows in a terminal of any width as in a pipe.
+//! Tests that every command that prints a table shows the same rows in a terminal of any width as
+//! in a pipe.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -13,8 +14,8 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::enroll::{Enrolled, cluster_token, loopback, text};
 
-/// `DIR` is the test's directory. Commands that change the fleet are run separately, and `cluster erased` in
-/// `erasure.rs`.
+/// The commands to test. `DIR` is replaced with the test's directory. Commands that change the
+/// fleet are run separately, and `cluster erased` is tested in `erasure.rs`.
 const COMMANDS: &[&str] = &[
     "audit list",
     "audit list -o wide",
@@ -56,7 +57,7 @@ const COMMANDS: &[&str] = &[
     "vault list FIXTURES/VAULT/one-term.snap --keys FIXTURES/VAULT/shares-1.json",
 ];
 
-/// The column names of every table in the CLI's source code, with the file that defines it.
+/// Returns the column names of every table in the CLI's source code, with the file that defines it.
 fn tables_in_source() -> Vec<(String, Vec<String>)> {
     let mut tables = Vec::new();
     for entry in walkdir::WalkDir::new(workspace().join("cli/src")) {
@@ -153,7 +154,7 @@ async fn populate(fleet: &Founded) -> (Enrolled, String) {
 async fn terminal_tables_show_the_same_rows_at_every_width() {
     let fleet = Founded::found(loopback(1)).await;
     let cli = Cli::of(&fleet.operator());
-    // First: a policy takes effect immediately only while there is no cluster.
+    // Run this first, because a policy takes effect immediately only while there is no cluster.
     let apply = async |width| terminal::output(&cli, &["policy", "apply", "default"], width).await;
     let mut results = vec![("policy apply", terminal::same_rows(apply).await)];
     let (_agent, act) = populate(&fleet).await;
@@ -167,7 +168,7 @@ async fn terminal_tables_show_the_same_rows_at_every_width() {
         shown
     };
     results.push(("cluster delete", terminal::same_rows(delete_and_cancel).await));
-    // Only now: a cluster with a hold cannot be deleted.
+    // Add the hold only now, because a cluster with a hold cannot be deleted.
     fleet.json(0, &["backup", "hold", "harbour@2", "--until", "90d"]).await;
     for &line in COMMANDS {
         let expand = |word: &str| {

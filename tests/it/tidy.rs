@@ -1,5 +1,5 @@
-//! The shape of the tree: edges between packages point down only (invariant L1), and a few
-//! libraries are known to a few rooms only.
+//! Checks the workspace architecture and code hygiene: package dependencies follow the layering
+//! (invariant L1), and certain libraries are restricted to certain packages.
 
 mod schema;
 
@@ -10,7 +10,7 @@ fn root() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the workspace").to_owned()
 }
 
-/// Direct dependencies of every package of the workspace, for building, not for its tests.
+/// Returns the direct dependencies of each workspace package, excluding dev and build dependencies.
 fn dependencies() -> BTreeMap<String, BTreeSet<String>> {
     let metadata = cargo_metadata::MetadataCommand::new()
         .manifest_path(root().join("Cargo.toml"))
@@ -67,7 +67,7 @@ fn invariant_l1_edges_between_packages_point_down_only() {
         ("agent", &["agent-archive", "agent-neuvector", "bundle", "proto", "proto-types"][..]),
         ("agent-archive", &["proto-types"][..]),
         ("agent-neuvector", &["proto-types"][..]),
-        // What stands in for a controller shares no code with what is tried on it.
+        // The fake NeuVector shares no code with the packages that are tested against it.
         ("counterpart", &[][..]),
         ("coordinator-core", &["proto-types"][..]),
         ("bundle", &["proto-types"][..]),
@@ -91,22 +91,24 @@ fn invariant_l1_edges_between_packages_point_down_only() {
 #[test]
 fn invariant_l1_libraries_stay_behind_their_doors() {
     let doors: [(&str, &[&str]); 19] = [
-        // The one way to an object store. There reqwest chooses its TLS; the agent asks Vault and Consul by it.
+        // Only `storage` accesses object stores, and it selects reqwest's TLS backend. The agent
+        // uses reqwest for Vault and Consul.
         ("object_store", &["storage"]),
         ("reqwest", &["storage", "agent"]),
         ("croner", &["proto"]),
-        // A cluster's API is the agent's to know.
+        // Only the agent uses the Kubernetes API.
         ("kube", &["agent"]),
         ("k8s-openapi", &["agent"]),
         ("openraft", &["coordinator", "storage"]),
         ("sled", &["storage", "agent"]),
         ("aes-gcm", &["bundle", "agent-archive", "agent-neuvector"]),
         ("hkdf", &["bundle"]),
-        // One SHA-256 for what is stored; another, which wipes itself, for what is secret.
+        // `ring` provides SHA-256 for stored data. `sha2`, which zeroizes its state, is used for
+        // secrets.
         ("ring", &["proto-types"]),
         ("sha2", &["bundle", "agent", "agent-archive", "agent-neuvector"]),
         ("hpke", &["bundle"]),
-        // Splitting the recovery key, the text of a share, and asking for one unseen.
+        // These split the recovery key, encode shares as text, and prompt for a share without echo.
         ("vsss-rs", &["bundle", "agent-archive"]),
         ("bech32", &["bundle"]),
         ("rpassword", &["strongroom"]),
@@ -127,7 +129,7 @@ fn invariant_l1_libraries_stay_behind_their_doors() {
             );
         }
     }
-    // The thinking part cannot do I/O.
+    // The pure logic packages must not perform I/O.
     for library in ["tokio", "tonic", "rustix", "tempfile", "getrandom", "tracing", "metrics"] {
         for package in ["coordinator-core", "bundle", "agent-archive", "agent-neuvector"] {
             assert!(!dependencies[package].contains(library), "{package} must not know {library}");
@@ -135,7 +137,7 @@ fn invariant_l1_libraries_stay_behind_their_doors() {
     }
 }
 
-/// Rust files of a directory, with their text.
+/// Returns the path and text of every Rust file under `directory`.
 fn sources(directory: &Path) -> Vec<(PathBuf, String)> {
     walkdir::WalkDir::new(directory)
         .into_iter()
@@ -160,23 +162,23 @@ fn invariant_l1_openraft_stays_in_the_raft_modules() {
     }
 }
 
-/// Kinds of sources are the folders of `agent/src/sources`.
+/// Each directory in `agent/src/sources` is one source kind.
 #[test]
 fn tidy_a_kind_of_source_is_known_to_its_folder_and_to_the_lists() {
     let knowing = [
-        // The lists of kinds and of targets.
+        // The registries of source kinds and restore targets.
         "agent/src/sources.rs",
         "cli/src/verbs/restore/targets.rs",
-        // Options and verbs that are for Kubernetes alone.
+        // Kubernetes-only flags and commands.
         "cli/src/verbs/restore/kubernetes.rs",
         "cli/src/verbs/agent/rbac.rs",
         "cli/src/verbs/restore/operands.rs",
         "agent/src/history/labels.rs",
         // Groups the commands by name.
         "cli/src/help.rs",
-        // Verbs on snapshot files of Consul.
+        // Commands for Consul snapshot files.
         "cli/src/verbs/consul.rs",
-        // What is printed of an item, and the config of the example.
+        // Item display, and the example config.
         "agent/src/inspect.rs",
         "cli/src/dev/",
     ];
@@ -229,7 +231,7 @@ fn tidy_no_macros_of_convenience_in_product_code() {
                 || shown.contains("tests.rs")
                 || shown.starts_with("tests/");
             for (word, remedy) in banned {
-                // A test may print: why it skipped, what it measured.
+                // Tests may print skip reasons and measurements.
                 if is_test && word.starts_with("print") {
                     continue;
                 }
@@ -249,7 +251,8 @@ fn tidy_every_test_that_the_threat_model_names_is_there() {
             tests.extend(names.map(str::to_owned));
         }
     }
-    // Names of tests are sentences; of ours only metrics and limits have as many words.
+    // Test names have at least four words. Among our other identifiers, only metrics and limits are
+    // that long.
     let is_name = |word: &&str| {
         let mut letters = word.chars();
         letters.all(|c| c.is_ascii_lowercase() || c.is_ascii_digit() || c == '_')

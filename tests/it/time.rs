@@ -1,4 +1,5 @@
-//! Log time (invariant T1): the median of the voters' clocks, and frozen when they jump.
+//! Tests log time (invariant T1), which is the median of the voters' clocks and freezes when they
+//! jump.
 
 use proto::identity::Role;
 use proto::v1;
@@ -13,7 +14,7 @@ use crate::inside::{Inside, stands};
 const SECOND: i64 = 1000;
 const HOUR: i64 = 3600 * SECOND;
 
-/// Milliseconds of log time after the right time.
+/// Returns how far log time is ahead of the real time, in milliseconds.
 async fn off(inside: &Inside, node: u64) -> i64 {
     let log_time = inside.log_time(node).await;
     let right = inside.clock(node).right();
@@ -21,7 +22,7 @@ async fn off(inside: &Inside, node: u64) -> i64 {
 }
 
 fn assert_near(off_ms: i64, expected_ms: i64) {
-    // Rounds are a second apart, and a write takes its time.
+    // Allow for the one-second interval between rounds and for write latency.
     assert!((off_ms - expected_ms).abs() < 60 * SECOND, "log time is {off_ms} ms off");
 }
 
@@ -32,7 +33,8 @@ async fn invariant_t1_one_clock_that_is_off_has_no_effect_even_where_it_leads() 
     inside.start_all().await;
     inside.lead(1).await;
     assert_near(off(&inside, 1).await, 0);
-    // Slow instead of fast, under another leader and under itself.
+    // Once the skew is reported, make the clock slow instead of fast. Check with this node and with
+    // another as the leader.
     let status = inside.status_when("it is found", |s| stands(s, "clock-skewed", 1)).await;
     let skewed = status.findings.iter().filter(|finding| finding.kind == "clock-skewed").count();
     assert_eq!(skewed, 1, "{:?}", status.findings);
@@ -46,7 +48,7 @@ async fn invariant_t1_one_clock_that_is_off_has_no_effect_even_where_it_leads() 
     let status = status.await;
     assert_near(status.nodes[0].clock_offset_ms.expect("told"), -HOUR);
     assert_eq!(status.time_frozen_since_ms, 0);
-    // Mended, the finding ends by itself.
+    // The finding clears automatically once the clock is fixed.
     inside.clock(1).set_off(0);
     inside.status_when("it is mended", |s| s.findings.is_empty()).await;
     inside.stop_all().await;
@@ -77,7 +79,7 @@ async fn invariant_t1_a_jump_freezes_the_end_of_leases_until_an_admin_confirms_i
     inside.lead(1).await;
     let lease = open(60_000).await;
 
-    // Two of three clocks jump: nobody knows which are right.
+    // Two of three clocks jump, so it is unknown which are correct.
     for node in [2, 3] {
         inside.clock(node).set_off(HOUR);
     }
@@ -87,18 +89,19 @@ async fn invariant_t1_a_jump_freezes_the_end_of_leases_until_an_admin_confirms_i
     assert!(finding.message.contains("(nodes 2, 3)"), "{}", finding.message);
     assert_eq!(finding.severity(), v1::Severity::Critical);
     assert_near(off(&inside, 1).await, 0);
-    // A new leader goes on as the old one did, also one whose own clock jumped.
+    // A new leader keeps time frozen, even if its own clock jumped.
     inside.lead(2).await;
     assert_near(off(&inside, 2).await, 0);
 
-    // The lease's time is over by any clock, and it lives.
+    // The lease stays valid although its TTL has passed on every clock.
     let opened = inside.clock(1).right();
     until("its time is over", async || (inside.clock(1).right() > opened + 70_000).then_some(()))
         .await;
     inside.log_time(1).await;
     assert!(until("an answer", async || lives(&lease).await).await);
 
-    // Who may not say so does not; then time goes on from the median, and the lease counts anew.
+    // Only an admin can confirm the time. Log time then resumes from the median, and the lease's
+    // TTL restarts.
     let operator = inside.fleet.operator(Role::Operator);
     let request = v1::ConfirmTimeRequest { write_id: Some(operator.write_id()) };
     let refused = operator.fleet(&address).confirm_time(request).await.answer();
@@ -110,8 +113,8 @@ async fn invariant_t1_a_jump_freezes_the_end_of_leases_until_an_admin_confirms_i
     assert_near(off(&inside, 1).await, HOUR);
     let status = inside.status_when("it is over", |s| !stands(s, "clock-jumped", 0)).await;
     assert_eq!(status.time_frozen_since_ms, 0);
-    // Leases end by time again, and the one that lived through the jump is not among them: the
-    // jump was no time in which it could be renewed.
+    // Leases expire again. The one that was open during the jump does not, because it had no chance
+    // to be renewed in the skipped time.
     let short = open(1000).await;
     until("it ends", async || lives(&short).await.filter(|lives| !lives)).await;
     assert!(until("an answer", async || lives(&lease).await).await);
@@ -138,14 +141,16 @@ async fn invariant_t1_a_fleet_that_was_off_believes_a_day_and_no_more() {
     inside.start_all().await;
     let status = inside.status_when("time is frozen", |s| stands(s, "clock-jumped", 0)).await;
     let finding = status.findings.iter().find(|f| f.kind == "clock-jumped").expect("it stands");
-    // A second leader, where the first fell before it could say so, knows the time from that one.
+    // If the first leader failed before it raised the finding, the second one measures the jump
+    // from the time that the first one set.
     let is_told = ["every coordinator was stopped", "relative to elapsed time"]
         .iter()
         .any(|since| finding.message.contains(since));
     assert!(is_told && finding.message.contains(" ahead "), "{}", finding.message);
     assert_near(off(&inside, 2).await, 23 * HOUR);
 
-    // Back is no jump: time stands still, and a finding says so.
+    // Clocks that move backward do not count as a jump. Log time stops advancing and a finding
+    // reports it.
     let admin = inside.fleet.operator(Role::Admin);
     let request = v1::ConfirmTimeRequest { write_id: Some(admin.write_id()) };
     let mut client = admin.fleet(&inside.fleet.address(3));
@@ -171,7 +176,7 @@ async fn invariant_t1_who_enrols_while_time_is_frozen_gets_a_certificate_that_la
     inside.start_all().await;
     inside.log_time(1).await;
     inside.stop_all().await;
-    // Switched on again after 200 days: twice as long as an agent's certificate lasts.
+    // Restart after 200 days, which is twice the lifetime of an agent certificate.
     for node in tests::fleet::NODES {
         inside.clock(node).set_off(0);
     }
@@ -196,7 +201,7 @@ async fn invariant_t1_snapshots_are_due_by_log_time_and_kept_while_it_is_frozen(
     for node in tests::fleet::NODES {
         inside.fleet.node(node).edit_config("[limits]", &section);
     }
-    // By its own clock the leader would save one, and then none for a year.
+    // If the leader used its own clock, it would save one snapshot and then none for a year.
     inside.clock(1).set_off(365 * 24 * HOUR);
     inside.start_all().await;
     inside.lead(1).await;

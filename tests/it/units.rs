@@ -1,4 +1,4 @@
-//! The systemd units: well formed, and as closed as they say.
+//! Checks that the systemd units are valid and hardened.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -6,7 +6,8 @@ use std::process::Command;
 use tests::binary::{strongroom, workspace};
 use tests::skip::{skip, systemd_analyze};
 
-/// Exposure that `systemd-analyze security` may find at most, in tenths; 0 is closed, 100 open.
+/// Maximum exposure score from `systemd-analyze security` for each unit, in tenths: 0 is fully
+/// sandboxed and 100 is unrestricted.
 const EXPOSURE: [(&str, u32); 2] = [("strongroom-coordinator", 15), ("strongroom-agent", 20)];
 
 fn unit(name: &str) -> PathBuf {
@@ -21,7 +22,7 @@ fn units_are_accepted_by_systemd_and_closed() {
     }
     let directory = tempfile::tempdir().expect("a directory");
     for (name, exposure) in EXPOSURE {
-        // The binary is not installed here.
+        // The binary is not installed, so use the path of the built one.
         let text = std::fs::read_to_string(unit(name)).expect("the unit");
         let binary = strongroom();
         let text = text.replace("/usr/bin/strongroom", binary.to_str().expect("UTF-8"));
@@ -37,13 +38,13 @@ fn units_are_accepted_by_systemd_and_closed() {
                 .expect("systemd-analyze runs");
             let said = String::from_utf8_lossy(&done.stderr);
             assert!(done.status.success(), "{name}: {arguments:?}: {said}");
-            // What verify does not know it only mentions.
+            // `verify` only warns about unknown settings, so require empty stderr.
             assert_eq!(said, "", "{name}: {arguments:?}");
         }
     }
 }
 
-/// What operators rely on, whatever systemd thinks of the rest.
+/// Checks the settings that users rely on, independently of `systemd-analyze`.
 #[test]
 fn units_restart_for_ever_but_where_it_is_useless_and_leave_time_to_hand_over() {
     for (name, _) in EXPOSURE {
@@ -54,7 +55,7 @@ fn units_restart_for_ever_but_where_it_is_useless_and_leave_time_to_hand_over() 
             "StartLimitIntervalSec=0",
             "KillSignal=SIGTERM",
             "ExecReload=/bin/sh -c \"kill -HUP $MAINPID\"",
-            // Handing over, draining for five seconds and closing the books.
+            // Allows time to transfer leadership, drain for five seconds and shut down cleanly.
             "TimeoutStopSec=60",
             "NoNewPrivileges=yes",
             "ProtectSystem=strict",
@@ -63,7 +64,7 @@ fn units_restart_for_ever_but_where_it_is_useless_and_leave_time_to_hand_over() 
         ] {
             assert!(text.lines().any(|found| found == line), "{name} lacks {line}");
         }
-        // A full disk ends some day.
+        // A full disk is temporary, so its exit code must not prevent restarts.
         let useless = text.lines().find_map(|line| line.strip_prefix("RestartPreventExitStatus="));
         let no_space = proto_types::Code::NoSpace.exit_code().to_string();
         assert!(!useless.expect("some are").split(' ').any(|code| code == no_space));

@@ -1,6 +1,6 @@
-//! A fleet gets a program of a higher level, one coordinator at a time. The older program is a released
-//! one: held back by `upgrade.level_max`, or as it is where the newer one has a level that nothing
-//! released has.
+//! Tests rolling upgrades to a higher feature level, one coordinator at a time. The old binary is a
+//! released one. It is either capped with `upgrade.level_max`, or runs uncapped against a level
+//! that no release has.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,18 +24,18 @@ use crate::inside::Running;
 
 const HELD_BACK: &str = "[upgrade]\nlevel_max = 1\n";
 
-/// A command of level 2.
+/// Sends `ConfirmTime`, a command that requires level 2.
 async fn confirm_time(admin: &Party, address: &str) -> Result<(), proto::ApiError> {
     let request = v1::ConfirmTimeRequest { write_id: Some(admin.write_id()) };
     admin.fleet(address).confirm_time(request).await.answer().map(drop)
 }
 
-/// Somebody who writes all the time, one write after the other, to a node that can be changed.
+/// A background task that continuously sends sequential writes to a selectable node.
 pub(crate) struct Writing {
     to: Arc<AtomicU64>,
-    /// Where the last write went.
+    /// The node that received the last write.
     wrote: Arc<AtomicU64>,
-    /// How many there were.
+    /// The task, which returns the number of writes.
     ended: JoinHandle<u64>,
 }
 
@@ -51,13 +51,13 @@ impl Writing {
         Self { to, wrote, ended: tokio::spawn(writing) }
     }
 
-    /// Returns when no write goes to another node any more.
+    /// Redirects writes to `node`, and returns once no more writes go to the previous node.
     pub(crate) async fn turn_to(&self, node: u64) {
         self.to.store(node, Ordering::SeqCst);
         until_so("writes go there", async || self.wrote.load(Ordering::SeqCst) == node).await;
     }
 
-    /// How many writes there were, all of which were taken.
+    /// Stops the task and returns the number of writes. Panics if any write failed.
     pub(crate) async fn end(self) -> u64 {
         self.to.store(0, Ordering::SeqCst);
         self.ended.await.expect("no write failed")
@@ -83,8 +83,8 @@ async fn write(
         };
         let ask = || admin.fleet(&addresses[place]);
         let mut answer = ask().clear_finding(request.clone()).await.answer();
-        // A machine that stands still for seconds is no failed write: as every client does, it asks again for the
-        // same one. More of that would be the fleet's.
+        // A test machine can stall for seconds, so retry one timed-out write with the same ID, as
+        // any client would. Further timeouts count as a failure of the fleet.
         if late == 0 && answer.as_ref().is_err_and(|e| e.code() == Code::DeadlineExceeded) {
             late += 1;
             answer = ask().clear_finding(request).await.answer();
@@ -118,8 +118,8 @@ async fn rise_from_the_first_level(old: &Path) {
     assert!(refused.is_err(), "an older program does not know it");
 
     let writing = Writing::begin(&fleet, 3);
-    // The leader last but one, so that leadership is handed from an old program to a new one and
-    // back from a new to an old.
+    // Upgrade the leader second, so that leadership passes from an old binary to a new one and from
+    // a new one to an old one.
     let leader = fleet.leader().await;
     let [first, last] = Fleet::others(leader);
     for node in [first, leader, last] {
@@ -140,7 +140,8 @@ async fn rise_from_the_first_level(old: &Path) {
         if node == leader {
             let names = format!("coordinator {last} is too old");
             let refused = confirm_time(&admin, &fleet.address(first)).await;
-            // Whoever leads says it: a new program names the old one.
+            // The error depends on the leader's version. A new leader names the node that is still
+            // old.
             let error = refused.expect_err("one is left");
             assert_eq!(error.code(), leads_new(&fleet, last).await, "{error}");
             if error.code() == Code::LevelTooLow {
@@ -166,7 +167,7 @@ async fn rise_from_the_first_level(old: &Path) {
     }
     crate::restart::assert_all_there(&fleet, &cluster, &points).await;
 
-    // The older program does not start on the newer directory, and changes nothing in it.
+    // The old binary refuses to start on the upgraded data directory and does not modify it.
     assert!(fleet.node_mut(2).stop().await.success());
     fleet.node_mut(2).run_by(old);
     fleet.node(2).edit_config("[tls]", &format!("{HELD_BACK}[tls]"));
@@ -181,7 +182,7 @@ async fn rise_from_the_first_level(old: &Path) {
     fleet.start_node(2).await;
     fleet.caught_up(2).await;
 
-    // Nor does it join a fleet of a higher level.
+    // It also cannot join a fleet at a higher level.
     let joining = fleet.add_node().await;
     let status = fleet.node_mut(joining).wait_end().await;
     assert_eq!(status.code(), Some(i32::from(Code::UnsupportedVersion.exit_code())));
@@ -193,7 +194,8 @@ async fn rise_from_the_first_level(old: &Path) {
     assert!(log.contains("upgrade.level_max"), "{log}");
 }
 
-/// What the leader answers to a command above the level: an old one does not even know it.
+/// Returns the error code for a command above the fleet's level. It depends on the leader, because
+/// an old one does not know the command.
 async fn leads_new(fleet: &Fleet, old: u64) -> Code {
     if fleet.leader().await == old { Code::UnsupportedVersion } else { Code::LevelTooLow }
 }
@@ -202,10 +204,11 @@ fn home(fleet: &Fleet, node: u64) -> String {
     std::fs::read_to_string(fleet.node(node).data().join("HOME")).expect("there is one")
 }
 
-/// What the next release may bring.
+/// A simulated feature level of the next release.
 const NEXT: Level = Level::new(Level::NEWEST.get() + 1);
 
-/// A coordinator of that release, in this process: this program, which is told that it knows the level.
+/// Starts an in-process coordinator that simulates the next release by claiming to support its
+/// level.
 fn start_next(fleet: &Fleet, node: u64) -> Running {
     let mut config = Config::load(&fleet.node(node).config()).expect("a config");
     config.upgrade.level_max = Some(NEXT.get());
@@ -259,7 +262,8 @@ async fn rise_to_the_next_level(old: &Path) {
     }
     assert!(writing.end().await > 10);
 
-    // The next program goes on at its level; the released one and this one do not touch it.
+    // The next release restarts at its level. Both the released binary and the current one reject
+    // the data directory.
     running.remove(0).stop().await;
     for (program, knows) in [(old, released), (&strongroom(), newest)] {
         let (version, known) = (format!("version {next}"), format!(" up to {knows}"));

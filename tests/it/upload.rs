@@ -1,5 +1,6 @@
-//! Bad input on the way in: uploads that stop, repeat or lie, commits of what is not there,
-//! requests over the limits. Each gets its code, and nothing is stored or lost by it.
+//! Tests invalid input on the upload path: interrupted, repeated and corrupt uploads, commits of
+//! missing bundles, and oversized requests. Each gets the right error code, and none stores bad
+//! data or loses any.
 
 use bytes::Bytes;
 use proto::identity::Role;
@@ -40,7 +41,7 @@ async fn bad_input_on_the_way_in_is_refused_and_nothing_is_stored_or_lost() {
     too_large(&fleet, &cluster).await;
     makes_no_sense(&fleet, &cluster).await;
 
-    // After all that, the cluster is where it was and goes on.
+    // The cluster's backups are unchanged, and new backups still work.
     let request = v1::ListPointsRequest::default();
     let mut catalog = fleet.operator(Role::Viewer).catalog(&fleet.address(2));
     let points = catalog.list_points(request).await.answer().expect("a read").points;
@@ -51,7 +52,7 @@ async fn bad_input_on_the_way_in_is_refused_and_nothing_is_stored_or_lost() {
     fleet.assert_quiet(&[]);
 }
 
-/// The stream breaks twice; each time it goes on from where the node has it.
+/// Interrupts an upload twice and resumes it each time from the node's offset.
 async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(2);
     let sealed = cluster.seal(&[Content::file("big", &noise(900_000, 11))]).config;
@@ -65,7 +66,7 @@ async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
         let begin = RawCluster::begin_of(&lease, &sealed, offset as u64);
         let sending = cluster.begin(&address, begin);
         sending.send(&sealed.file[offset..cut]).await;
-        // An end before the end, said properly, names where to go on.
+        // A stream that is closed cleanly but early gets an error with the offset to resume from.
         assert_refused(
             "a stream that ends early",
             sending.finish().await,
@@ -78,12 +79,12 @@ async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
             (cut as u64, false)
         );
     }
-    // A continuation that leaves a gap is refused.
+    // Resuming past the stored offset is rejected.
     let gap = RawCluster::begin_of(&lease, &sealed, 2 * third as u64 + 10);
     let sending = cluster.begin(&address, gap);
     sending.send(&sealed.file[2 * third + 10..]).await;
     assert_refused("a gap", sending.finish().await, Code::Unavailable, &["resume from the end"]);
-    // The last part alone completes it.
+    // Sending only the remaining bytes completes the upload.
     let sending = cluster.begin(&address, RawCluster::begin_of(&lease, &sealed, 2 * third as u64));
     sending.send(&sealed.file[2 * third..]).await;
     let holders = sending.finish().await.expect("complete").holders;
@@ -101,7 +102,8 @@ async fn stops_half_way_twice(fleet: &Fleet, cluster: &RawCluster) {
     end(fleet, cluster, &lease).await;
 }
 
-/// Sent twice, through two nodes, it is there once and acknowledged twice.
+/// Uploads the same bundle repeatedly through two nodes. It is stored once and acknowledged each
+/// time.
 async fn repeated(fleet: &Fleet, cluster: &RawCluster) {
     let sealed = cluster.seal(&[Content::file("b", &noise(30_000, 12))]).config;
     let lease = cluster.open_upload(&fleet.address(1)).await.expect("a lease");
@@ -112,7 +114,7 @@ async fn repeated(fleet: &Fleet, cluster: &RawCluster) {
     end(fleet, cluster, &lease).await;
 }
 
-/// Other bytes than announced, more than announced, a name that is none.
+/// Uploads content that does not match the announced digest or length.
 async fn lies(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(1);
     let sealed = cluster.seal(&[Content::file("c", &noise(30_000, 13))]).config;
@@ -139,12 +141,13 @@ async fn lies(fleet: &Fleet, cluster: &RawCluster) {
     sending.send(&longer).await;
     assert_refused("longer", sending.finish().await, Code::DigestMismatch, &["longer than"]);
     assert!(!is_anywhere(fleet, sealed.id()));
-    // The truth is taken after the lie, once nobody is busy with that any more.
+    // The correct content is accepted once the node has released the failed upload.
     cluster.upload_patiently(&address, &lease, &sealed).await;
     end(fleet, cluster, &lease).await;
 }
 
-/// A commit of bundles that nobody has, or that are of another kind than they are named for.
+/// Commits with a bundle that was never uploaded, with a wrong sequence number, and after the lease
+/// has ended.
 async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(3);
     let files = cluster.seal(&[Content::file("d", b"never sent")]);
@@ -160,7 +163,7 @@ async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
         Code::BundleNotDurable,
         &[&files.config.id().to_string()[..8], "upload it first"],
     );
-    // Out of order: a point that does not follow the head.
+    // A backup whose sequence number does not follow the latest one is rejected.
     let mut request = cluster.commit_request(&lease, cluster.changed(&files));
     request.sequence += 1;
     cluster.upload(&address, &lease, &files.config).await.expect("taken");
@@ -172,7 +175,7 @@ async fn unknown_bundles(fleet: &Fleet, cluster: &RawCluster) {
     assert_refused("after its lease", refused, Code::LeaseGone, &[]);
 }
 
-/// Over the limits of a bundle and of a message.
+/// Exceeds the size limits for a bundle and for a message.
 async fn too_large(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(1);
     let lease = cluster.open_upload(&address).await.expect("a lease");
@@ -205,7 +208,7 @@ async fn too_large(fleet: &Fleet, cluster: &RawCluster) {
     end(fleet, cluster, &lease).await;
 }
 
-/// Fields that cannot be what they say.
+/// Sends requests with invalid field values.
 async fn makes_no_sense(fleet: &Fleet, cluster: &RawCluster) {
     let address = fleet.address(2);
     let mut backup = cluster.party.backup(&address);
@@ -258,7 +261,7 @@ async fn bad_input_a_repeated_write_is_done_once() {
     }
     let request = cluster.commit_request(&lease, cluster.changed(&files));
     let point = cluster.commit(&address, request.clone()).await.expect("committed");
-    // The same request again, as after a lost answer, through every node.
+    // Repeat the request through every node, as a client would after a lost response.
     for node in NODES {
         let mut backup = cluster.party.backup(&fleet.address(node));
         let again = backup.commit_point(request.clone()).await.answer();
@@ -282,7 +285,7 @@ async fn bad_input_a_repeated_write_is_done_once() {
         ids.push(answer.expect("registered").cluster.expect("a cluster").cluster_id);
     }
     assert!(ids.iter().all(|id| *id == ids[0]), "one cluster, not three: {ids:?}");
-    // Another cluster of the same name is refused.
+    // Another cluster with the same name is rejected.
     let request = v1::RegisterClusterRequest {
         write_id: Some(admin.write_id()),
         name: "twice".to_owned(),

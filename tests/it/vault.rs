@@ -1,4 +1,4 @@
-//! Vault as a source, with real servers: what a point has, what it says of itself, and the findings.
+//! Tests the Vault source against real servers: backup contents, backup status and findings.
 
 use std::path::Path;
 
@@ -8,7 +8,7 @@ use tests::cli::Done;
 use tests::vault::{Plan, SAMPLE_POLICY, VERSIONS, Vault};
 use tests::{Agent, Cli, Shared};
 
-/// What takes and restores snapshots, as `docs/vault.md` has it.
+/// Returns the Vault policy from `docs/vault.md` that permits taking and restoring snapshots.
 pub(crate) fn policy() -> String {
     let page =
         std::fs::read_to_string(tests::binary::workspace().join("docs/vault.md")).expect("a page");
@@ -23,14 +23,15 @@ pub(crate) fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// An agent with these sources.
+/// Enrolls an agent with these `[[sources]]` tables in the shared fleet.
 pub(crate) async fn enrol(tables: &str) -> (Shared, Agent) {
     let fleet = Shared::fleet().await;
     let agent = Agent::enrol_with(&fleet, fleet.cluster(), &fleet.scratch("source"), tables).await;
     (fleet, agent)
 }
 
-/// The table of a Vault, with a token of the page's policy and its keys in a file.
+/// Returns the `[[sources]]` table for a Vault, with a token that has the documented policy and a
+/// file of unseal keys.
 pub(crate) async fn table(vault: &Vault) -> String {
     let token = vault.file("token", &format!("{}\n", vault.token("backup", &policy()).await));
     format!(
@@ -40,12 +41,12 @@ pub(crate) async fn table(vault: &Vault) -> String {
     )
 }
 
-/// A verb that opens points, with the agent's key.
+/// Runs a CLI command with the agent's cluster key.
 pub(crate) async fn open(agent: &Agent, arguments: &[&str]) -> Done {
     agent.cli.run(&[arguments, &["--kek", text(&agent.kek())]].concat()).await
 }
 
-/// Restores from one of the agent's points; safety files go beside the agent.
+/// Restores one of the agent's backups. Safety files are written to the agent's directory.
 pub(crate) async fn restore(agent: &Agent, point: u64, arguments: &[&str]) -> Done {
     let (point, safety) = (format!("{}@{point}", agent.cluster), agent.directory().join("safety"));
     std::fs::create_dir_all(&safety).expect("a directory can be made");
@@ -56,12 +57,12 @@ pub(crate) async fn restore(agent: &Agent, point: u64, arguments: &[&str]) -> Do
     .await
 }
 
-/// `backup show` of a point.
+/// Returns the JSON output of `backup show`.
 pub(crate) async fn show(agent: &Agent, point: u64) -> Value {
     open(agent, &["backup", "show", &format!("{}@{point}", agent.cluster)]).await.success().json()
 }
 
-/// What a point says of one of its items; null where it has none there.
+/// Returns the item at `path` in the output of `backup show`, or `Null` if there is none.
 pub(crate) fn item(shown: &Value, path: &str) -> Value {
     shown["contents"]
         .as_array()
@@ -72,7 +73,7 @@ pub(crate) fn item(shown: &Value, path: &str) -> Value {
         .unwrap_or_default()
 }
 
-/// Backs up; the point's number, with state and reason of its last source's proof.
+/// Takes a backup. Returns its sequence number, and the status and reason of its last source.
 pub(crate) async fn back_up(agent: &Agent) -> (u64, String) {
     let point = agent.backup().await;
     let shown = agent.cli.json(&["backup", "show", &format!("{}@{point}", agent.cluster)]).await;
@@ -82,14 +83,14 @@ pub(crate) async fn back_up(agent: &Agent) -> (u64, String) {
     (point, words.trim().to_owned())
 }
 
-/// Backs up, and the point is proved.
+/// Takes a backup, asserts that it is complete, and returns its sequence number.
 pub(crate) async fn proved(agent: &Agent) -> u64 {
     let (point, proof) = back_up(agent).await;
     assert_eq!(proof, "proved", "{}", agent.log().tail());
     point
 }
 
-/// A backup that makes no point, once the agent is there for it.
+/// Runs a backup that is expected to fail, retrying while the agent is busy.
 pub(crate) async fn refused(agent: &Agent) -> Done {
     let is_busy = |done: &Done| done.exit != 0 && done.error().0 == "BUSY";
     tests::until("the agent tries a backup", async || {
@@ -98,7 +99,7 @@ pub(crate) async fn refused(agent: &Agent) -> Done {
     .await
 }
 
-/// Waits until these are the findings of its sources.
+/// Waits until the agent's `source-*` findings are exactly `expected`.
 pub(crate) async fn assert_findings(agent: &Agent, expected: &[&str]) {
     let mut expected: Vec<String> = expected.iter().map(|kind| format!("source-{kind}")).collect();
     expected.sort();
@@ -115,7 +116,7 @@ pub(crate) async fn assert_findings(agent: &Agent, expected: &[&str]) {
     .await;
 }
 
-/// How a restore's report says that something ended.
+/// Returns the outcome for `path` in a restore report.
 pub(crate) fn outcome<'r>(report: &'r Value, path: &str) -> &'r str {
     let found = report["report"]["objects"]
         .as_array()
@@ -191,7 +192,7 @@ async fn vault_points_of_each_version_are_proved_speak_of_secrets_and_go_back_by
             vault.get("legacy/mail").await["password"] == "hunter-a"
         })
         .await;
-        // And by ours, to where the point says.
+        // Also restore with strongroom, to the address recorded in the backup.
         restore(&agent, second, &["--to-vault", "--on-conflict", "overwrite"]).await.success();
         assert_eq!(vault.get("secret/shop/db").await["password"], "hunter-2");
     }
@@ -218,7 +219,7 @@ async fn vault_troubles_are_findings_that_end_with_their_cause() {
     let (point, proof) = back_up(&agent).await;
     assert_eq!(proof, "unproved intact, but not decrypted: the unseal keys are unavailable");
     assert_findings(&agent, &["vault-keys-out-of-reach"]).await;
-    // Those of the point before are of the same generation.
+    // The unseal keys of the previous backup are kept, because they are of the same generation.
     assert_eq!(item(&show(&agent, point).await, "keys.json")["secret"], true);
 
     vault.keys_file();
@@ -228,7 +229,7 @@ async fn vault_troubles_are_findings_that_end_with_their_cause() {
     assert_findings(&agent, &["vault-keys-wrong"]).await;
     let shown = show(&agent, point).await;
     assert!(item(&shown, "keys.json").is_null() && !item(&shown, "vault.snap").is_null());
-    // Who has the keys gets everything out of it.
+    // The data can still be restored if you supply the correct unseal keys.
     vault.call("DELETE", "secret/metadata/first", Value::Null).await;
     let one = ["--to-vault", "--include", "secret/first"];
     restore(&agent, point, &one).await.assert_refused(
@@ -285,7 +286,7 @@ async fn vault_with_auto_unseal_is_kept_unproved_comes_back_and_is_refused_when_
     other.assert_refused("a Vault with unseal keys", Code::WrongKey, &["shamir seal"]);
     let mut fresh = Vault::empty(test, plan).await.expect("it started once");
     let done = restore(&agent, point, &["--to-vault", "--vault-address", &fresh.address(0)]).await;
-    // All of it is back, of a point that says of itself that it is not proved.
+    // Everything is restored, but the exit code reports that the backup is incomplete.
     done.assert_refused("the whole state", Code::Partial, &["the restore finished"]);
     assert_eq!(outcome(&done.json(), "vault.snap"), "created");
     fresh.root.clone_from(&vault.root);

@@ -1,5 +1,5 @@
-//! No snapshot of Vault counts that is not whole, not of the leader, or not opened by the keys beside it; whatever
-//! happens while it is on its way.
+//! Tests that a Vault snapshot counts as complete only if it is intact, comes from the leader, and
+//! can be decrypted with the keys stored next to it, whatever faults occur during the download.
 
 use std::io::{Read, Write};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -20,7 +20,7 @@ fn number(variable: &str, default: u64) -> u64 {
     std::env::var(variable).map_or(default, |text| text.parse().expect("a number"))
 }
 
-/// Writes by whichever node takes it, and notes what was acknowledged.
+/// Writes continuously to each node in turn, and records the acknowledged paths.
 async fn write_on(addresses: Vec<String>, root: String, acknowledged: &Mutex<Vec<String>>) {
     let client = web::client(None);
     for number in 0_usize.. {
@@ -33,12 +33,12 @@ async fn write_on(addresses: Vec<String>, root: String, acknowledged: &Mutex<Vec
     }
 }
 
-/// `STRONGROOM_VAULT_ROUNDS` says how many.
+/// `STRONGROOM_VAULT_ROUNDS` sets the number of rounds.
 #[tokio::test]
 async fn vault_no_point_lacks_a_write_whatever_befalls_the_leader_in_mid_snapshot() {
     let plan = Plan { nodes: 3, ..Plan::default() };
     let Some(mut vault) = Vault::start("vault_no_point_lacks_*", plan).await else { return };
-    // More than sockets hold.
+    // Store more data than the socket buffers can hold.
     for number in 0..16 {
         vault.put(&format!("legacy/large/{number}"), json!({"text": "x".repeat(700_000)})).await;
     }
@@ -66,7 +66,8 @@ async fn vault_no_point_lacks_a_write_whatever_befalls_the_leader_in_mid_snapsho
                 before.iter().filter(|path| !has.contains(path.as_str())).collect();
             assert!(lacking.is_empty(), "round {round}: point {point} lacks {lacking:?}");
             again[fault] += u64::from(vault.tap.calls().len() > 1);
-            // One that was paused may go on saying that it leads, and the next round would pause the wrong one.
+            // A node that was paused may still claim to be the leader, and the next round would
+            // then pause the wrong node.
             if fault == 1 || fault == 0 && vault.claims_office(leader).await {
                 vault.kill(leader);
                 vault.start_node(leader).await;
@@ -87,7 +88,8 @@ async fn vault_no_point_lacks_a_write_whatever_befalls_the_leader_in_mid_snapsho
     );
 }
 
-/// Pauses, kills or deposes the leader when the first bytes of its snapshot are through; returns which it was.
+/// Pauses, kills or deposes the leader once the first bytes of its snapshot have been sent. Returns
+/// that node's index.
 async fn befall(
     vault: &mut Vault,
     flowing: tokio::sync::oneshot::Receiver<tests::vault::front::Flowing>,
@@ -115,8 +117,9 @@ fn gzip(tar: &[u8]) -> Vec<u8> {
     gzip.finish().expect("into memory")
 }
 
-/// The archive cut before each member and before the end of the tar, in a gzip that ends properly; the same with a tar
-/// that ends properly, too; without the last bytes of its gzip; and anywhere.
+/// Truncates the archive in the way that `number` selects: before a member or the tar trailer,
+/// inside a valid gzip stream; before a member, with a valid tar trailer too; before the gzip
+/// trailer; or at a random position.
 fn cut(archive: &[u8], number: usize, random: &mut fastrand::Rng) -> Vec<u8> {
     let mut tar = Vec::new();
     flate2::read::GzDecoder::new(archive).read_to_end(&mut tar).expect("gzip");
@@ -141,7 +144,7 @@ async fn vault_snapshots_that_are_cut_or_stall_are_refused_and_a_rekey_on_the_wa
     };
     let (_fleet, agent) = enrol(&(table(&vault).await + "stall_seconds = 4\n")).await;
     let mut random = fastrand::Rng::with_seed(28);
-    // Each backup tries four times.
+    // Each backup makes four attempts.
     for first in (0..16).step_by(4) {
         let waiting = [(); 4].map(|()| vault.tap.next());
         let cutting = async {
@@ -179,7 +182,7 @@ async fn vault_snapshots_that_are_cut_or_stall_are_refused_and_a_rekey_on_the_wa
         let archive = flowing.from.bytes().await.expect("all of it");
         vault.rekey().await;
         vault.keys_file();
-        // Where the rekey took longer than the agent waits, it has asked again.
+        // The send fails if the rekey took so long that the agent timed out and retried.
         let _ = flowing.to.send(Ok(archive)).await;
     };
     let (point, ()) = join(proved(&agent), rekeying).await;
@@ -193,9 +196,10 @@ async fn vault_snapshots_that_are_cut_or_stall_are_refused_and_a_rekey_on_the_wa
     );
 }
 
-/// An agent of a server that is made up, which it names after others.
+/// Starts a stub Vault server and an agent for it. The agent's config lists the addresses of
+/// `others` first.
 async fn of_stub(snapshot: Writer, others: &[&Stub]) -> (Stub, Fleet, Agent) {
-    // As large as a coordinator takes by default.
+    // Use the coordinator's default bundle size limit.
     let settings = Settings { bundle_bytes_max: 64 << 30, ..Settings::default() };
     let (stub, fleet) = (Stub::start(snapshot).await, Fleet::start_with(settings).await);
     let files = fleet.scratch("source");
@@ -256,7 +260,8 @@ async fn vault_whole_snapshots_do_not_count_of_a_leader_that_was_elected_again_o
     assert_findings(&agent, &["vault-damaged"]).await;
 }
 
-/// `STRONGROOM_VAULT_MIB` says how large, and `STRONGROOM_VAULT_SECRETS` in how many secrets.
+/// `STRONGROOM_VAULT_MIB` sets the size of the state, and `STRONGROOM_VAULT_SECRETS` the number of
+/// secrets.
 #[tokio::test]
 async fn vault_memory_does_not_grow_with_the_state_and_a_small_change_costs_little() {
     let (mebibytes, edition) = (number("STRONGROOM_VAULT_MIB", 320), Arc::new(AtomicU64::new(0)));

@@ -1,5 +1,5 @@
-//! `strongroom vault` and `strongroom consul` on snapshot files, with no fleet and no server: on our own, and on the
-//! real data beside the repository.
+//! Tests the offline `strongroom vault` and `strongroom consul` commands on snapshot files, without
+//! a fleet or a server. The inputs are the fixtures and real data stored next to the repository.
 
 use std::path::{Path, PathBuf};
 
@@ -12,7 +12,7 @@ use tests::binary::workspace;
 use tests::cli::Done;
 use tests::vault::made;
 
-/// Our own data set, and the real one.
+/// Returns the fixture directory and, if it is available, the directory of real data.
 pub(crate) fn data_sets(test: &str, product: &str) -> Vec<PathBuf> {
     let real = tests::skip::data(product).inspect_err(|why| tests::skip::skip(test, why)).ok();
     [workspace().join("agent/archive/tests/fixtures").join(product)]
@@ -191,7 +191,7 @@ async fn vault_snapshot_files_are_compared_and_values_shown_only_when_asked_for(
             hidden["secrets"][1]["fields"],
             json!([{"field": "password", "change": "changed"}])
         );
-        // As policies write it.
+        // The path form that Vault policies use is also accepted.
         let get = [
             "vault",
             "get",
@@ -240,7 +240,7 @@ async fn vault_files_in_the_layout_of_openbao_open_with_their_namespaces() {
         made::clear("namespaces/u2/core/seal-config", b"{}".to_vec()),
         made::clear("namespaces/u2/logical/m3/db", [&[0, 0, 0, 1, 2][..], &[7; 40]].concat()),
     ];
-    // Sealed for another place.
+    // An entry that was encrypted for a different path.
     let moved = made::sealed("logical/m1/dc", "{}");
     let at = moved.windows(2).position(|pair| pair == b"dc").expect("its name");
     let moved = vec![[&moved[..at], b"dd", &moved[at + 2..]].concat()];

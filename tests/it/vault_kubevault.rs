@@ -1,5 +1,6 @@
-//! Vault by KubeVault: its objects in a real API server, and real Vaults behind them. Its operator is not public; what
-//! that writes the tests write, and a loop of theirs makes the calls of its unsealer.
+//! Tests Vault managed by KubeVault, with its objects in a real API server and real Vault servers
+//! behind them. The KubeVault operator is not public, so the tests create its objects and emulate
+//! its unsealer.
 
 use std::time::Duration;
 
@@ -21,7 +22,7 @@ use crate::vault::{
 const PREFIX: &str = "k8s.kubevault.com.demo.vault";
 const KEYS: &str = "/api/v1/namespaces/demo/secrets/vault-keys";
 
-/// An API server that knows KubeVault's kinds, and the namespace `demo`.
+/// Starts an API server with KubeVault's CRDs and the namespace `demo`.
 async fn cluster(test: &str) -> Option<KubeServer> {
     let server =
         KubeServer::start(test, &tempfile::tempdir().expect("a directory can be made").keep())
@@ -112,7 +113,7 @@ fn vault_server(backend: &Value, phase: &str) -> Value {
     object("kubevault.com/v1alpha2", "VaultServer", "vault", rest)
 }
 
-/// All that KubeVault would have of a Vault.
+/// Creates all the objects that KubeVault would have for this Vault.
 async fn put_all(server: &KubeServer, vault: &Vault, url: &str) {
     let token = vault.token("backup", SAMPLE_POLICY).await;
     let own = vault_server(&json!({"raft": {}}), "Ready");
@@ -126,7 +127,7 @@ async fn put_all(server: &KubeServer, vault: &Vault, url: &str) {
     }
 }
 
-/// The unseal keys in the unsealer's Secret under a prefix.
+/// Returns the unseal keys stored under `prefix` in the unsealer's Secret.
 async fn unsealers(server: &KubeServer, prefix: &str) -> Vec<String> {
     let secret = server.ask("GET", KEYS, None).await.unwrap_or_default();
     let key = |number| {
@@ -158,7 +159,7 @@ async fn kubevault_needs_its_app_binding_alone_and_gets_older_keys_back_with_an_
         "[[sources]]\nkind = \"vault\"\nname = \"demo-vault\"\napp_binding = \"demo/vault\"\n"
     );
 
-    // With the printed rights and no others.
+    // Run with only the permissions that `agent rbac` prints.
     let account = json!({"metadata": {"name": "agent"}});
     server.create("/api/v1/namespaces/default/serviceaccounts", &account).await;
     let token = server
@@ -262,7 +263,7 @@ async fn kubevault_objects_as_they_are_give_a_proved_point_or_a_finding() {
     for object in &objects {
         put(&server, object).await;
     }
-    // Outside of the cluster its Service has another address.
+    // Override the address, because the Service's address is not reachable outside the cluster.
     let stub =
         Stub::start(these(std::fs::read(set.join("one-term.snap")).expect("a snapshot"))).await;
     let (_fleet, agent) =
@@ -309,7 +310,7 @@ async fn kubevault_objects_as_they_are_give_a_proved_point_or_a_finding() {
         );
     }
 
-    // Made by hand, for a Vault that KubeVault does not run.
+    // A manually created AppBinding for a Vault that KubeVault does not manage.
     server.delete("/apis/kubevault.com/v1alpha2/namespaces/demo/vaultservers/vault").await;
     let unsealer = json!({"mode": {"kubernetesSecret": {"secretName": "vault-keys"}}});
     let spec = json!({"clientConfig": {"url": stub.address()}, "secret": {"name": "vault-backup-token"}, "parameters": {"unsealer": unsealer}});
@@ -382,7 +383,7 @@ async fn kubevault_with_consul_as_backend_keeps_consuls_snapshot_with_vaults_key
     assert_eq!(vault.standing(0).await.expect("it answers")["sealed"], false);
 }
 
-/// What KubeVault's unsealer does beside each node: gives a sealed one the keys of the Secret.
+/// Emulates KubeVault's unsealer sidecar: submits the keys from the Secret to every sealed node.
 async fn unseal_on(server: &KubeServer, vault: &Vault, prefix: &str) {
     loop {
         for node in 0..3 {
@@ -400,14 +401,14 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     let test = "operations_vault_lost_*";
     let Some(server) = cluster(test).await else { return };
     let Some(lost) = Vault::start(test, Plan { nodes: 2, ..Plan::default() }).await else { return };
-    // A Service may lead to a standby.
+    // A Service may route to a standby node.
     put_all(&server, &lost, &lost.address(1 - lost.leader().await)).await;
     let (fleet, agent): (_, Agent) = enrol(&source(&server, "")).await;
     let (point, root, keys) = (proved(&agent).await, lost.root.clone(), lost.keys.clone());
     drop(lost);
     server.delete(KEYS).await;
 
-    // In a new cluster the keys have another prefix.
+    // In a new cluster, the keys have a different prefix.
     let (prefix, plan) =
         ("k8s.new-uid.demo.vault", Plan { nodes: 3, retries_join: true, ..Plan::default() });
     let mut fresh = Vault::empty(test, plan).await.expect("it started once");
@@ -439,7 +440,8 @@ async fn operations_vault_lost_with_all_its_nodes_and_its_secret() {
     page.finish();
     assert_eq!(unsealers(&server, prefix).await, keys);
 
-    // It is a Vault of three: it outlives its leader, and the Secret opens that again.
+    // The restored three-node Vault survives the loss of its leader, and the keys in the Secret
+    // unseal that node again.
     (fresh.root, fresh.keys) = (root, keys);
     fresh.all_vote().await;
     let leader = fresh.leader().await;

@@ -1,4 +1,4 @@
-//! Single secrets back into a Vault that runs.
+//! Tests restoring individual secrets into a running Vault.
 
 use proto_types::Code;
 use serde_json::{Value, json};
@@ -76,7 +76,7 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
     ] {
         assert_eq!(vault.get(path).await, json!({"key": key, "port": 25}), "{path}");
     }
-    // Each version under its number, and in its state.
+    // Each version keeps its number and its deleted or destroyed state.
     let metadata = vault.call("GET", "secret/metadata/shop/db", Value::Null).await["data"].take();
     assert_eq!([&metadata["current_version"], &metadata["max_versions"]], [4, 7]);
     assert_eq!(
@@ -139,7 +139,7 @@ async fn vault_secrets_come_back_one_by_one_and_nothing_else_is_touched() {
         &[],
     );
 
-    // A token for one folder is enough for that, and for nothing else.
+    // A token that is limited to one folder can restore only that folder.
     let narrow = vault
         .token(
             "shop",
@@ -254,7 +254,8 @@ async fn vault_secrets_keep_their_versions_settings_and_numbers_or_the_restore_s
     assert_eq!(metadata("bare").await["custom_metadata"]["owner"], "till");
     assert_eq!(vault.get("secret/app/db").await["is"], "newer");
 
-    // Who may not make room loses older versions, and hears of it.
+    // A token that cannot raise the version limit loses the older versions, and the restore reports
+    // this.
     vault.call("DELETE", "secret/metadata/app/db", Value::Null).await;
     let policy = "path \"secret/data/*\" { capabilities = [\"create\", \"read\", \"update\"] }";
     let token = vault.file("narrow", &vault.token("data", policy).await);

@@ -1,4 +1,5 @@
-//! The whole state back into Vault: into the same one, into another, and into a node that has none.
+//! Tests restoring Vault's full state into the same Vault, a different one, and an uninitialized
+//! node.
 
 use proto_types::Code;
 use serde_json::{Value, json};
@@ -44,7 +45,7 @@ async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_i
     );
     assert_eq!(sent(&vault), [""; 0]);
 
-    // By the token that took it.
+    // Restore with the token that took the backup.
     let report = overwrite(&agent, point, &["--vault-token-file", text(&vault.path("token"))])
         .await
         .success()
@@ -54,7 +55,7 @@ async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_i
         ("overwritten", &json!(false))
     );
     assert_eq!(sent(&vault), ["POST snapshot"]);
-    // At once: the restore has waited for it.
+    // The state is visible immediately, because the restore waits for it.
     let (status, _) =
         vault.ask(0, "GET", "legacy/later", &vault.root, &Value::Null).await.expect("it serves");
     assert_eq!(status, 404);
@@ -96,7 +97,7 @@ async fn vault_state_goes_back_without_force_and_an_older_generation_only_with_i
         serde_json::from_slice(&std::fs::read(&file).expect("keys")).expect("JSON");
     assert_eq!(written["unseal_keys_hex"], json!(older));
 
-    // Sealed, it is opened first, so that what it holds can be kept.
+    // A sealed Vault is unsealed first, so that its contents can be saved to a safety file.
     vault.kill(0);
     vault.start_node(0).await;
     let report = overwrite(&agent, point, &[]).await.success().json();
@@ -147,7 +148,7 @@ async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_on
         assert_eq!(other.get("secret/first").await["is"], "there");
     }
 
-    // They do not find each other by themselves.
+    // These nodes do not join each other automatically.
     let mut fresh =
         Vault::empty(test, Plan { nodes: 2, ..Plan::default() }).await.expect("it started once");
     let there = ["--to-vault", "--vault-address", &fresh.addresses().join(",")];
@@ -159,9 +160,9 @@ async fn vault_state_goes_into_another_vault_only_when_told_and_into_an_empty_on
         Code::Unavailable,
         &["http_read_timeout"],
     );
-    // No other has joined a Vault whose keys are to change.
+    // The second node has not joined a Vault whose keys are about to change.
     assert_eq!(fresh.standing(1).await.expect("it answers")["initialized"], false);
-    // It is initialised by now, and sealed again.
+    // The first node is now initialized, and the restart seals it again.
     fresh.tap.refuse_restores(false);
     fresh.kill(0);
     fresh.start_node(0).await;

@@ -1,10 +1,10 @@
-//! Warnings in JSON output, label lists, and policy selectors that match no cluster.
+//! Tests warnings in JSON output, for label lists, and for policy selectors that match no cluster.
 
 use serde_json::{Value, json};
 use tests::cli::Cli;
 use tests::{Fleet, Shared};
 
-/// The `warnings` array of a JSON object; empty if it is absent.
+/// Returns the `warnings` array of a JSON object, or an empty list if it is absent.
 pub(crate) fn warnings(object: &Value) -> Vec<String> {
     serde_json::from_value(object["warnings"].clone()).unwrap_or_default()
 }

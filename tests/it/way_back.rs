@@ -1,5 +1,5 @@
-//! The way back through the command line: the right key restores, every wrong one is told apart,
-//! and a file that was cut or damaged anywhere restores nothing.
+//! Tests restoring through the CLI with bad input. The right key restores, each kind of wrong key
+//! gets a specific error, and a truncated or damaged export restores nothing.
 
 use std::path::{Path, PathBuf};
 
@@ -14,7 +14,7 @@ fn text(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// Asserts that a refused restore left nothing at its target.
+/// Asserts that a rejected restore wrote nothing to its target.
 fn assert_untouched(what: &str, out: &Path) {
     let left = std::fs::read_dir(out).map_or(0, Iterator::count);
     assert_eq!(left, 0, "{what}: something was written to {}", out.display());
@@ -53,7 +53,8 @@ async fn bad_input_wrong_short_and_missing_keys_and_truncated_exports_restore_no
     }
     no_such_point(&agent.cli, &agent.kek(), &out).await;
 
-    // The right ones, both keys and both ways, give back the same.
+    // The cluster key and the recovery key restore the same data, from the fleet and from the
+    // export.
     for (number, from) in [&cluster, &file].into_iter().enumerate() {
         for key in [["--kek", text(&agent.kek())], ["--recovery-key", text(&recovery)]] {
             let out = fleet.scratch("good").join(format!("{number}{}", key[0]));
@@ -63,7 +64,7 @@ async fn bad_input_wrong_short_and_missing_keys_and_truncated_exports_restore_no
             assert_same(&expected, &Tree::read(&out));
         }
     }
-    // A target that holds something is refused before anything is touched.
+    // A conflict in the target is rejected before anything is written.
     let taken = fleet.scratch("taken");
     std::fs::create_dir(taken.join("conf")).expect("made");
     std::fs::write(taken.join("conf/app.yaml"), "mine").expect("made");
@@ -74,7 +75,7 @@ async fn bad_input_wrong_short_and_missing_keys_and_truncated_exports_restore_no
 
     fleet.stop_all().await;
     truncated(&fleet, &export, &recovery).await;
-    // The whole file still restores, with every coordinator stopped and no operator's directory.
+    // The intact export still restores with all coordinators stopped and no operator directory.
     let out = fleet.scratch("alone").join("restored");
     let arguments =
         ["restore", "--from", text(&export), "--to", text(&out), "--recovery-key", text(&recovery)];
@@ -112,7 +113,7 @@ async fn wrong_keys(fleet: &Fleet, cli: &Cli, way: &str, from: &[&str; 2], kek: 
         let mut arguments = vec!["restore", "--to", text(out), option, text(path)];
         arguments.extend(from);
         let done = cli.run(&arguments).await;
-        // What is wrong with the file names the file; a key that is whole but another says so.
+        // Errors about the key file include its path. A valid but wrong key is reported as such.
         let parts: &[&str] = if code == Code::WrongKey { &["key"] } else { &["key", text(path)] };
         problems.note(done.check_refused(&what, code, parts));
         assert_untouched(&what, out);
@@ -153,7 +154,8 @@ async fn no_such_point(cli: &Cli, kek: &Path, out: &Path) {
     problems.assert_none();
 }
 
-/// Cut at the beginning, at block boundaries, inside, and just before the end; and a bit flipped.
+/// Checks exports that are truncated at the start, at block boundaries, in the middle and just
+/// before the end, and exports with a flipped bit.
 async fn truncated(fleet: &Fleet, export: &Path, recovery: &Path) {
     let whole = std::fs::read(export).expect("read");
     let bad = export.with_file_name("bad.srx");

@@ -1,4 +1,5 @@
-//! A real agent process with its directory, enrolled by the verbs a person would use.
+//! Test harness for a real agent process and its directory, enrolled with the same CLI commands
+//! that a user would run.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -13,28 +14,28 @@ use crate::logs::Log;
 use crate::process::Process;
 use crate::wait::until;
 
-/// An agent of one cluster.
+/// An agent process under test, for one cluster.
 pub struct Agent {
     /// The cluster's name.
     pub cluster: String,
-    /// The cluster's id.
+    /// The cluster's ID.
     pub id: ClusterId,
-    /// What it backs up.
+    /// The directory that the agent backs up.
     pub source: PathBuf,
-    /// An admin's command line for its fleet.
+    /// A CLI with admin credentials for the agent's fleet.
     pub cli: Cli,
     directory: PathBuf,
     process: Option<Process>,
     environment: Vec<(&'static str, String)>,
 }
 
-/// The table of the config by which the agent makes no backup that nobody asked for.
+/// Config table that disables scheduled backups.
 pub const SCHEDULE_NEVER: &str = "[backups]\nschedule = \"never\"\n";
 
-/// The line of the config by which the agent looks at keys with backups only.
+/// Config line that disables periodic key checks, so that keys are checked only during backups.
 pub const KEY_CHECK_NEVER: &str = "key_check_seconds = 0\n";
 
-/// An admin's command line, with a directory for this cluster alone.
+/// Returns an admin CLI with its own operator directory for this cluster.
 fn admin_of(fleet: &Fleet, cluster: &str) -> Cli {
     let admin = fleet.operator(Role::Admin);
     let operator = fleet.directory().join(format!("operator-{cluster}"));
@@ -42,11 +43,8 @@ fn admin_of(fleet: &Fleet, cluster: &str) -> Cli {
 }
 
 impl Agent {
-    /// Makes the keys, registers the cluster, writes the config and starts the agent. `keys` are
-    /// the patterns of what goes into the key bundle.
-    ///
-    /// # Panics
-    /// When a step fails.
+    /// Creates the keys, registers the cluster, writes the config and starts an agent that backs up
+    /// `source`. Files that match the `keys` patterns go into the key bundle.
     pub async fn enrol(fleet: &Fleet, cluster: &str, source: &Path, keys: &[&str]) -> Self {
         let quoted: Vec<String> = keys.iter().map(|text| format!("{text:?}")).collect();
         let tables = format!(
@@ -57,19 +55,13 @@ impl Agent {
         Self::enrol_with(fleet, cluster, source, &tables).await
     }
 
-    /// The same with other sources, as they stand in its config; `source` is a directory among
-    /// them, or any path.
-    ///
-    /// # Panics
-    /// When a step fails.
+    /// Enrolls an agent with the given TOML source tables. `source` is one of their directories, or
+    /// any path if there is none.
     pub async fn enrol_with(fleet: &Fleet, cluster: &str, source: &Path, tables: &str) -> Self {
         Self::enrol_by(admin_of(fleet, cluster), fleet, cluster, source, tables).await
     }
 
-    /// The same with this command line, whose build of the product is the agent's too.
-    ///
-    /// # Panics
-    /// When a step fails.
+    /// Enrolls an agent with the given CLI. The agent runs the same binary as that CLI.
     pub async fn enrol_by(
         cli: Cli,
         fleet: &Fleet,
@@ -80,10 +72,8 @@ impl Agent {
         Self::enrol_as(cli, fleet, (cluster, &[]), source, tables).await
     }
 
-    /// An agent of a directory, whose cluster has labels, each as `KEY=VALUE`.
-    ///
-    /// # Panics
-    /// When a step fails.
+    /// Enrolls an agent for a directory and gives its cluster `labels`, each in the form
+    /// `KEY=VALUE`.
     pub async fn enrol_labelled(
         fleet: &Fleet,
         cluster: &str,
@@ -139,31 +129,31 @@ impl Agent {
         agent
     }
 
-    /// Its directory.
+    /// Returns the agent's directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// The cluster's KEK.
+    /// Returns the path of the cluster key.
     #[must_use]
     pub fn kek(&self) -> PathBuf {
         self.directory.join("kek.key")
     }
 
-    /// Its log.
+    /// Returns the agent's log.
     #[must_use]
     pub fn log(&self) -> Log {
         Log::at(&self.directory.join("log.json"))
     }
 
-    /// Its config file.
+    /// Returns the path of the config file.
     #[must_use]
     pub fn config(&self) -> PathBuf {
         self.directory.join("agent.toml")
     }
 
-    /// The command that runs it.
+    /// Builds the command that runs the agent.
     #[must_use]
     pub fn run_command(&self) -> Command {
         let mut command = Command::new(self.cli.program());
@@ -175,16 +165,13 @@ impl Agent {
         command
     }
 
-    /// Has its clock be so many hours ahead from its next start on.
+    /// Sets the agent's clock ahead by `hours`, effective from its next start.
     pub fn set_clock_ahead(&mut self, hours: u64) {
         self.environment = crate::skip::clock_ahead(hours);
     }
 
-    /// Another agent of the same cluster: a new installation with this one's keys. Its config is what
-    /// `change` makes of this one's; it is not started.
-    ///
-    /// # Panics
-    /// When the directory cannot be copied.
+    /// Creates a second installation for the same cluster, with the same keys and a config
+    /// transformed by `change`. It is not started.
     #[must_use]
     pub fn twin(&self, change: impl FnOnce(String) -> String) -> Self {
         let twin = self.copied();
@@ -194,10 +181,8 @@ impl Agent {
         twin
     }
 
-    /// The agent of a copy of its directory, as a cloned machine has it; it is not started.
-    ///
-    /// # Panics
-    /// When the directory cannot be copied.
+    /// Creates an agent from a copy of this one's directory, as on a cloned machine. It is not
+    /// started.
     #[must_use]
     pub fn copied(&self) -> Self {
         let directory = self.directory.with_extension("twin");
@@ -213,24 +198,18 @@ impl Agent {
         }
     }
 
-    /// Its process id.
-    ///
-    /// # Panics
-    /// When it does not run.
+    /// Returns the process ID. Panics if the agent is not running.
     #[must_use]
     pub fn process_id(&self) -> u32 {
         self.process.as_ref().expect("it runs").id()
     }
 
-    /// How it ended, if it did.
+    /// Returns the exit status, or `None` if the agent has not exited.
     pub fn ended(&mut self) -> Option<std::process::ExitStatus> {
         self.process.as_mut().and_then(Process::ended)
     }
 
-    /// Starts it and waits for its socket.
-    ///
-    /// # Panics
-    /// When it ends meanwhile.
+    /// Starts the agent and waits for its socket. Panics if the agent exits first.
     pub async fn start(&mut self) {
         let mut command = self.run_command();
         let log_path = self.directory.join("log.json");
@@ -246,19 +225,14 @@ impl Agent {
         self.process = Some(process);
     }
 
-    /// SIGKILL.
-    ///
-    /// # Panics
-    /// When it does not run.
+    /// Kills the agent with `SIGKILL`. Panics if it is not running.
     pub fn kill(&mut self) {
         self.process.take().expect("the agent runs").kill();
     }
 
-    /// Asks it for a backup and waits for the acknowledgement; the point's number. An agent that
-    /// was started a moment ago is still opening its session.
-    ///
-    /// # Panics
-    /// When the backup fails.
+    /// Requests a backup, waits for the acknowledgment and returns the sequence number. Retries
+    /// while the agent is busy, as when it has just started and is still opening its session.
+    /// Panics if no backup is committed.
     pub async fn backup(&self) -> u64 {
         let done = until("the agent takes a backup", async || {
             let done = self.try_backup().await;
@@ -266,30 +240,28 @@ impl Agent {
             (!is_busy).then_some(done)
         })
         .await;
-        // A point that is not whole is a point all the same.
+        // A partial backup is still committed and has a sequence number.
         let is_partial = done.exit != 0 && done.error().0 == "PARTIAL";
         let point = if is_partial { done.json() } else { done.success().json() };
         point["sequence"].as_u64().unwrap_or_else(|| panic!("no sequence in {point}"))
     }
 
-    /// The fleet's findings of its cluster.
-    ///
-    /// # Panics
-    /// When they cannot be read.
+    /// Returns the findings for this agent's cluster.
     pub async fn findings(&self) -> Value {
         let listed = self.cli.json(&["finding", "list"]).await;
         let listed = listed.as_array().expect("a list").iter();
         listed.filter(|finding| finding["cluster"] == *self.cluster).cloned().collect()
     }
 
-    /// The same, however it ends.
+    /// Requests a backup once and returns the result, whether or not it succeeds.
     pub async fn try_backup(&self) -> Done {
         let config = self.config();
         let config = config.to_str().expect("test paths are UTF-8");
         self.cli.run(&["backup", "now", "--config", config]).await
     }
 
-    /// Restores with this agent's KEK; `which` is `--at TIME`, `--point ID` or nothing.
+    /// Restores into `to` with this agent's cluster key. `which` holds extra arguments, such as
+    /// `--at TIME` or `--point ID`.
     pub async fn restore(&self, which: &[&str], to: &Path) -> Done {
         let (kek, to) = (self.kek(), to.to_owned());
         let mut arguments = vec!["restore", "--cluster", &self.cluster];
@@ -300,10 +272,7 @@ impl Agent {
     }
 }
 
-/// A text field of a JSON answer.
-///
-/// # Panics
-/// When there is none.
+/// Returns a string field of a JSON object. Panics if there is none.
 #[must_use]
 #[track_caller]
 pub fn text(value: &Value, key: &str) -> String {

@@ -1,16 +1,14 @@
-//! Where the product's one binary is: in the directory of the build profile that the tests
-//! themselves were built with.
+//! Locates the `strongroom` binary in the target directory of the profile that the tests were built
+//! with.
 
 use std::path::{Path, PathBuf};
 
-/// The `strongroom` binary of this build.
-///
-/// # Panics
-/// When it was not built.
+/// Returns the path of this build's `strongroom` binary. Panics if it has not been built.
 #[must_use]
 pub fn strongroom() -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own path");
-    // target/PROFILE/deps/it-HASH, or a program of this package in target/PROFILE
+    // The current executable is `target/PROFILE/deps/it-HASH`, or one of this package's binaries in
+    // `target/PROFILE`.
     let beside = test.parent().expect("a binary lies in a directory");
     let profile = if beside.ends_with("deps") { beside.parent() } else { Some(beside) };
     let profile = profile.expect("a test's binary lies in target/PROFILE/deps");
@@ -24,7 +22,7 @@ pub fn strongroom() -> PathBuf {
     binary
 }
 
-/// The root of the workspace.
+/// Returns the workspace root.
 #[must_use]
 pub fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the workspace").to_owned()

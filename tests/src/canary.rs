@@ -1,7 +1,9 @@
-//! Snapshots under fire: writers never stop, and while each snapshot is saved something happens to
-//! the leader, to the others, or to whoever saves. Every write is a canary. One that was
-//! acknowledged before the save began is in every good file, one begun after it ended is in none,
-//! and a file holds the log up to its index, the whole of it and nothing behind (invariant S1).
+//! Consistency test for coordinator snapshots under concurrent writes and injected faults.
+//!
+//! Writers commit continuously. While each snapshot is saved, a fault hits the leader, the
+//! followers or the `snapshot save` process. Every write is a canary: it must be in every valid
+//! snapshot if it was acknowledged before the save began, and in none if it began after the save
+//! ended. A snapshot must contain exactly the log entries up to its index (invariant S1).
 
 mod check;
 mod plan;
@@ -19,47 +21,46 @@ use crate::sealed::Content;
 use round::Range;
 use writers::Writers;
 
-/// Clusters that write all the time.
+/// Number of clusters that write continuously.
 const WRITERS: usize = 3;
 
-/// What is asked for.
+/// Options for a canary run.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// Snapshots to save.
+    /// Number of snapshots to save.
     pub snapshots: u32,
-    /// What happens, to whom and when.
+    /// Seed that determines the targets and timing of the faults.
     pub seed: u64,
-    /// Only this one of them, as it would have been.
+    /// If set, runs only this round, with the same plan as in a full run.
     pub only: Option<u32>,
-    /// Sealed bytes in the fleet, which the throttled saver has to take.
+    /// Bytes of encrypted data to store up front, which the rate-limited save has to download.
     pub filler_bytes: usize,
-    /// Whether each round is told on standard error.
+    /// Whether to report each round on standard error.
     pub tell: bool,
 }
 
-/// What came of it.
+/// Results of a canary run.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    /// The seed it came from.
+    /// Seed of the run.
     pub seed: u64,
-    /// Files that `snapshot inspect` calls good.
+    /// Number of files that `snapshot inspect` accepts.
     pub good: u32,
-    /// Saves that ended with an error and no file.
+    /// Number of saves that failed with an error and left no file.
     pub failed: u32,
-    /// Saves that were killed half way.
+    /// Number of saves that were killed before they finished.
     pub killed: u32,
-    /// Good files whose saver had to begin anew, through a new leader.
+    /// Number of valid files whose save had to restart through a new leader.
     pub retried: u32,
-    /// Writes that were acknowledged.
+    /// Number of acknowledged writes.
     pub writes: u64,
-    /// What is wrong; nothing, if the product is right.
+    /// Violations found. Empty if the product behaved correctly.
     pub wrong: Vec<String>,
 }
 
-/// Saves snapshots of a fleet of three processes, one after the other.
+/// Saves a series of snapshots from three coordinator processes and checks each one.
 ///
-/// # Panics
-/// When the fleet cannot be run, or does not come back after what happened to it.
+/// Panics if the coordinators cannot start or do not recover from a fault.
 pub async fn run(options: Options) -> Report {
     let mut fleet = Fleet::start().await;
     fill(&fleet, options.filler_bytes).await;
@@ -92,7 +93,8 @@ pub async fn run(options: Options) -> Report {
     }
     let canaries = writers.end().await;
     report.writes = canaries.iter().filter(|canary| canary.acknowledged.is_some()).count() as u64;
-    // Once more with what was not acknowledged when the file was looked at.
+    // Check again, now including the writes that were still unacknowledged when the file was first
+    // inspected.
     for (round, (file, save)) in &found {
         let wrong = in_short(check(file, save, &canaries));
         report.wrong.extend(wrong.iter().map(|what| format!("round {round}, at the end: {what}")));
@@ -101,7 +103,8 @@ pub async fn run(options: Options) -> Report {
     report
 }
 
-/// A file of another time lacks many points; the first few say as much.
+/// Keeps only the first few violations. A snapshot from the wrong point in time lacks many backups,
+/// and the rest add no information.
 fn in_short(mut wrong: Vec<String>) -> Vec<String> {
     let rest = wrong.len().saturating_sub(3);
     wrong.truncate(3);
@@ -111,7 +114,7 @@ fn in_short(mut wrong: Vec<String>) -> Vec<String> {
     wrong
 }
 
-/// Something for a throttled saver to be busy with.
+/// Stores filler data so that a rate-limited save takes some time.
 async fn fill(fleet: &Fleet, bytes: usize) {
     let mut harbour = RawCluster::register(fleet, "harbour").await;
     let mut random = fastrand::Rng::with_seed(11);

@@ -1,4 +1,4 @@
-//! Runs the product's command line as a person or a program would, and takes its output apart.
+//! Runs the `strongroom` CLI as a subprocess and parses its output.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -10,28 +10,26 @@ use serde_json::Value;
 
 use crate::binary::strongroom;
 
-/// A run of the command line ends within this time or is a failure.
+/// A command that runs longer than this fails the test.
 const DEADLINE: Duration = Duration::from_secs(300);
 
-/// An operator's directory to run verbs with.
+/// Runs CLI commands with a user's directory (`--operator-dir`).
 #[derive(Debug, Clone)]
 pub struct Cli {
     operator: Option<PathBuf>,
     program: Option<PathBuf>,
 }
 
-/// How one run ended.
+/// Exit code and output of a finished command.
 #[derive(Debug, Clone)]
 pub struct Done {
-    /// The exit code.
     pub exit: i32,
-    /// Standard output.
     pub stdout: String,
-    /// Standard error.
     pub stderr: String,
 }
 
-/// What is set for the tests themselves is not for the programs they run.
+/// Prevents `command` from inheriting the test process's strongroom, Vault and Consul environment
+/// variables.
 pub fn forget_settings(command: &mut Command) {
     for (name, _) in std::env::vars_os() {
         if ["STRONGROOM_", "VAULT_", "CONSUL_"]
@@ -44,34 +42,31 @@ pub fn forget_settings(command: &mut Command) {
 }
 
 impl Cli {
-    /// Without any operator's directory.
+    /// Creates a runner with no user directory.
     #[must_use]
     pub const fn alone() -> Self {
         Self { operator: None, program: None }
     }
 
-    /// With an operator's directory that is there.
+    /// Creates a runner for an existing user directory.
     #[must_use]
     pub fn of(directory: &Path) -> Self {
         Self { operator: Some(directory.to_owned()), program: None }
     }
 
-    /// The same operator with another build of the product.
+    /// Returns a runner for the same user that runs a different build of the product.
     #[must_use]
     pub fn by(&self, program: &Path) -> Self {
         Self { program: Some(program.to_owned()), ..self.clone() }
     }
 
-    /// The product's binary that it runs.
+    /// Returns the path of the binary to run.
     #[must_use]
     pub fn program(&self) -> PathBuf {
         self.program.clone().unwrap_or_else(strongroom)
     }
 
-    /// Makes an operator's directory for these coordinators.
-    ///
-    /// # Panics
-    /// When it cannot be made.
+    /// Creates a user directory for the given coordinators, and returns a runner for it.
     #[must_use]
     pub fn for_fleet(directory: &Path, addresses: &[String], tls: &TlsFiles) -> Self {
         std::fs::create_dir_all(directory).expect("a directory can be made");
@@ -87,13 +82,13 @@ impl Cli {
         Self { operator: Some(directory.to_owned()), program: None }
     }
 
-    /// The command, not yet run, with JSON output.
+    /// Builds a command with JSON output.
     #[must_use]
     pub fn command<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         self.command_as("json", arguments)
     }
 
-    /// The command, not yet run, with the tables that people see.
+    /// Builds a command with human-readable table output.
     #[must_use]
     pub fn command_for_people<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         self.command_as("table", arguments)
@@ -110,18 +105,13 @@ impl Cli {
         command
     }
 
-    /// Runs a verb with JSON output to its end.
-    ///
-    /// # Panics
-    /// When it does not end, or was ended by a signal.
+    /// Runs a CLI command with JSON output to completion. Panics on a timeout or if a signal
+    /// terminates it.
     pub async fn run<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Done {
         Self::finish(self.command(arguments)).await
     }
 
-    /// Runs a command to its end.
-    ///
-    /// # Panics
-    /// When it does not end, or was ended by a signal.
+    /// Runs `command` to completion. Panics on a timeout or if a signal terminates it.
     pub async fn finish(command: Command) -> Done {
         let shown = format!("{command:?}");
         let mut command = tokio::process::Command::from(command);
@@ -137,40 +127,29 @@ impl Cli {
         }
     }
 
-    /// Runs a verb that must succeed, and gives its JSON.
-    ///
-    /// # Panics
-    /// When it fails or prints no JSON.
+    /// Runs a CLI command, asserts that it succeeds, and returns its JSON output.
     pub async fn json<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Value {
         self.run(arguments).await.success().json()
     }
 }
 
 impl Done {
-    /// The same, if it succeeded.
-    ///
-    /// # Panics
-    /// When it did not.
+    /// Asserts that the command succeeded, and returns `self`.
     #[track_caller]
     pub fn success(self) -> Self {
         assert_eq!(self.exit, 0, "failed: {}{}", self.stderr, self.stdout);
         self
     }
 
-    /// Standard output as JSON.
-    ///
-    /// # Panics
-    /// When it is not.
+    /// Parses standard output as JSON. Panics if it is invalid.
     #[track_caller]
     pub fn json(&self) -> Value {
         serde_json::from_str(&self.stdout)
             .unwrap_or_else(|error| panic!("no JSON ({error}): {:?}", self.stdout))
     }
 
-    /// Code and message of the error it printed, the message with the remedy.
-    ///
-    /// # Panics
-    /// When it printed none.
+    /// Returns the code and message of the JSON error, with the remedy appended to the message.
+    /// Panics if the command printed none.
     #[must_use]
     #[track_caller]
     pub fn error(&self) -> (String, String) {
@@ -183,11 +162,8 @@ impl Done {
         found.unwrap_or_else(|| panic!("no JSON error: exit {} {:?}", self.exit, self.stderr))
     }
 
-    /// Asserts that it failed with this code and its exit code, and that the message contains
-    /// each of `parts`.
-    ///
-    /// # Panics
-    /// When it is not so.
+    /// Asserts that the command failed with `code` and the matching exit code, and that the message
+    /// contains each of `parts`.
     #[track_caller]
     pub fn assert_refused(&self, what: &str, code: proto_types::Code, parts: &[&str]) {
         if let Err(problem) = self.check_refused(what, code, parts) {
@@ -195,13 +171,10 @@ impl Done {
         }
     }
 
-    /// The same for a row of a table, whose other rows should be looked at too.
+    /// Like `assert_refused`, but returns the mismatch as an error, so that a table-driven test can
+    /// check its other rows.
     ///
-    /// # Errors
-    /// In words what is not so.
-    ///
-    /// # Panics
-    /// When it failed without a JSON error.
+    /// Panics if the command failed without a JSON error.
     #[track_caller]
     pub fn check_refused(
         &self,
@@ -223,19 +196,16 @@ impl Done {
     }
 }
 
-/// What is wrong in the rows of a table; asserted to be nothing at its end.
+/// Collects the failures of a table-driven test, to be asserted at the end.
 #[derive(Debug, Default)]
 pub struct Problems(Vec<String>);
 
 impl Problems {
-    /// Takes the outcome of a row.
+    /// Records the outcome of one row.
     pub fn note(&mut self, row: Result<(), String>) {
         self.0.extend(row.err());
     }
-    /// Asserts that every row was as it should be.
-    ///
-    /// # Panics
-    /// When one was not; names all.
+    /// Asserts that no row failed. The panic message lists all failures.
     #[track_caller]
     pub fn assert_none(&self) {
         assert!(self.0.is_empty(), "{} rows are wrong:\n{}", self.0.len(), self.0.join("\n"));

@@ -1,5 +1,5 @@
-//! Clients of every role, at one coordinator of choice, without retries: what a test sees is what
-//! that coordinator answered.
+//! gRPC test clients for any role. Each calls one chosen coordinator without retries, so a test
+//! sees exactly that coordinator's response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -17,7 +17,7 @@ use proto_types::env::SystemRandom;
 use proto_types::{FleetId, SessionId};
 use tonic::transport::Channel;
 
-/// Somebody who calls coordinators, with a session for writes.
+/// A principal that calls coordinators, with a session for writes.
 pub struct Party {
     tls: ClientTls,
     files: Option<TlsFiles>,
@@ -26,10 +26,8 @@ pub struct Party {
 }
 
 impl Party {
-    /// Whoever holds this certificate.
-    ///
-    /// # Panics
-    /// When the files are no certificate of a strongroom party.
+    /// Creates a principal from a certificate. Panics if the files are not a strongroom
+    /// certificate.
     #[must_use]
     pub fn with(files: &TlsFiles) -> Self {
         proto::tls::install_crypto_provider();
@@ -37,10 +35,7 @@ impl Party {
         Self::new(material.client(), Some(files.clone()))
     }
 
-    /// Somebody who trusts this fleet's authority and shows no certificate.
-    ///
-    /// # Panics
-    /// When the authority's file cannot be read.
+    /// Creates a principal that trusts the fleet's CA and presents no client certificate.
     #[must_use]
     pub fn without_certificate(ca: &std::path::Path, fleet: FleetId) -> Self {
         let ca = std::fs::read(ca).expect("the authority's file can be read");
@@ -48,10 +43,7 @@ impl Party {
         Self::new(ClientTls::new(&ca, None, fleet).expect("an authority's file"), None)
     }
 
-    /// Somebody with a certificate of one authority who trusts another.
-    ///
-    /// # Panics
-    /// When a file cannot be read.
+    /// Creates a principal that has a certificate from one CA and trusts another.
     #[must_use]
     pub fn trusting(files: &TlsFiles, ca: &std::path::Path, fleet: FleetId) -> Self {
         proto::tls::install_crypto_provider();
@@ -62,7 +54,7 @@ impl Party {
         Self::new(tls, None)
     }
 
-    /// Somebody with this trust and what it shows.
+    /// Creates a principal from a TLS client configuration.
     #[must_use]
     pub fn with_tls(tls: ClientTls) -> Self {
         Self::new(tls, None)
@@ -73,22 +65,19 @@ impl Party {
         Self { tls, files, session, sequence: AtomicU64::new(0) }
     }
 
-    /// The PEM files.
-    ///
-    /// # Panics
-    /// When this party has none.
+    /// Returns the PEM files. Panics if the principal has none.
     #[must_use]
     pub fn files(&self) -> &TlsFiles {
         self.files.as_ref().expect("this party has a certificate")
     }
 
-    /// A channel to one coordinator.
+    /// Returns a channel to one coordinator.
     #[must_use]
     pub fn channel(&self, address: &str) -> Channel {
         lazy_channel(Arc::new(TcpNet), address, self.tls.clone(), Deadlines::default())
     }
 
-    /// The number of a new write.
+    /// Returns a new write ID.
     #[must_use]
     pub fn write_id(&self) -> v1::WriteId {
         v1::WriteId {
@@ -97,28 +86,26 @@ impl Party {
         }
     }
 
-    /// The `Fleet` service of one coordinator.
+    /// Returns a client for one coordinator's `Fleet` service.
     #[must_use]
     pub fn fleet(&self, address: &str) -> FleetServiceClient<Channel> {
         FleetServiceClient::new(self.channel(address))
     }
 
-    /// The `Catalog` service of one coordinator.
+    /// Returns a client for one coordinator's `Catalog` service.
     #[must_use]
     pub fn catalog(&self, address: &str) -> CatalogClient<Channel> {
         CatalogClient::new(self.channel(address))
     }
 
-    /// The `Backup` service of one coordinator.
+    /// Returns a client for one coordinator's `Backup` service.
     #[must_use]
     pub fn backup(&self, address: &str) -> BackupClient<Channel> {
         BackupClient::new(self.channel(address))
     }
 
-    /// The product's own client of the whole fleet, with its retries.
-    ///
-    /// # Panics
-    /// When this party has no certificate.
+    /// Returns the production client for all of `addresses`, which retries. Panics if the principal
+    /// has no certificate.
     #[must_use]
     pub fn everywhere(&self, addresses: Vec<String>) -> Arc<FleetClient> {
         let tls = self.files().load().expect("a test's certificate can be read");
@@ -127,12 +114,9 @@ impl Party {
     }
 }
 
-/// An answer without the transport's wrapping, or the product's error.
+/// Converts the result of a gRPC call into its message or an API error.
 pub trait Answer<T> {
-    /// The message or the error with its stable code.
-    ///
-    /// # Errors
-    /// The product's error.
+    /// Returns the response message, or the API error with its stable code.
     fn answer(self) -> Result<T, ApiError>;
 }
 
@@ -142,11 +126,8 @@ impl<T> Answer<T> for Result<tonic::Response<T>, tonic::Status> {
     }
 }
 
-/// Asserts that `result` is refused with this code and that its message contains each of `parts`:
-/// the thing it is about, and what to do.
-///
-/// # Panics
-/// When it is not so.
+/// Asserts that `result` is an error with `code` and that its message contains each of `parts`,
+/// typically the affected object and the remedy.
 #[track_caller]
 pub fn assert_refused<T>(
     what: &str,

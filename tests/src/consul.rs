@@ -1,4 +1,4 @@
-//! A real server of Consul on loopback, alone in its datacenter.
+//! Runs a real single-server Consul datacenter on loopback.
 
 use std::path::PathBuf;
 
@@ -10,27 +10,26 @@ use crate::process::Process;
 use crate::wait::until;
 use crate::{peers, web};
 
-/// The one that conda-forge has.
+/// The Consul version that conda-forge provides.
 pub const VERSION: &str = "1.7.3";
-/// What a guarded one encrypts its gossip with.
+/// Gossip encryption key of a server that has ACLs enabled.
 pub const GOSSIP_KEY: &str = "ZXhhbXBsZSBnb3NzaXAga2V5IG9mIHRoZSB0ZXN0cyE=";
 
-/// One server.
+/// A running Consul server.
 pub struct Consul {
     _process: Process,
     ports: [Port; 3],
     directory: TempDir,
     program: PathBuf,
-    /// The bootstrap token; empty where there are no ACLs.
+    /// The bootstrap token. Empty if ACLs are disabled.
     pub root: String,
 }
 
 impl Consul {
-    /// Starts one that leads. `is_guarded`: with ACLs that deny, and encrypted gossip. `None`, said aloud, where the
-    /// program cannot be had.
+    /// Starts a server and waits until it is the leader. `is_guarded` enables default-deny ACLs and
+    /// gossip encryption.
     ///
-    /// # Panics
-    /// When it does not start.
+    /// Reports the test as skipped and returns `None` if Consul is unavailable.
     pub async fn start(test: &str, is_guarded: bool) -> Option<Self> {
         let program = peers::server("consul", VERSION)
             .inspect_err(|why| crate::skip::skip(test, why))
@@ -67,29 +66,26 @@ impl Consul {
         Some(consul)
     }
 
-    /// `host:port`.
+    /// Returns the HTTP address as `host:port`.
     #[must_use]
     pub fn host(&self) -> String {
         self.ports[0].address()
     }
 
-    /// With its scheme.
+    /// Returns the HTTP address as a URL.
     #[must_use]
     pub fn address(&self) -> String {
         format!("http://{}", self.host())
     }
 
-    /// Writes a file of its directory.
-    ///
-    /// # Panics
-    /// When it cannot.
+    /// Writes a file in the server's directory and returns its path.
     pub fn file(&self, name: &str, text: &str) -> PathBuf {
         let path = self.directory.path().join(name);
         std::fs::write(&path, text).expect("a file can be made");
         path
     }
 
-    /// The vendor's own program, with the bootstrap token.
+    /// Builds a `consul` CLI command that uses the bootstrap token.
     #[must_use]
     pub fn command(&self, arguments: &[&str]) -> std::process::Command {
         let mut command = std::process::Command::new(&self.program);
@@ -100,10 +96,8 @@ impl Consul {
         command
     }
 
-    /// Asks with the bootstrap token, until it says yes or that there is no such thing.
-    ///
-    /// # Panics
-    /// When it never does.
+    /// Sends an API request with the bootstrap token, and retries until the status is 200 or 404.
+    /// Panics on a timeout.
     pub async fn call(&self, method: &str, path: &str, body: impl AsRef<[u8]>) -> Value {
         let (client, url) = (web::client(None), format!("{}/v1/{path}", self.address()));
         until(&format!("{method} {path} is done"), async || {
@@ -117,7 +111,7 @@ impl Consul {
         .await
     }
 
-    /// A key's value in base64, and its flags; nulls where it is not there.
+    /// Returns a key's base64 value and its flags, or nulls if the key does not exist.
     pub async fn get(&self, key: &str) -> (Value, Value) {
         let mut found = self.call("GET", &format!("kv/{key}"), "").await;
         found
@@ -125,10 +119,7 @@ impl Consul {
             .map_or_else(Default::default, |key| (key["Value"].take(), key["Flags"].take()))
     }
 
-    /// A new token with these rules.
-    ///
-    /// # Panics
-    /// When there is none.
+    /// Creates an ACL token with the given rules.
     pub async fn token(&self, name: &str, rules: &str) -> String {
         self.call("PUT", "acl/policy", json!({"Name": name, "Rules": rules}).to_string()).await;
         let made =

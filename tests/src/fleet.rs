@@ -1,5 +1,6 @@
-//! A fleet of three coordinator processes on loopback, as an operator would set it up: config
-//! files, certificates, data directories, JSON logs. Its directory is kept when the test fails.
+//! Test fixture that runs three coordinator processes on loopback, with config files, certificates,
+//! data directories and JSON logs as in a real installation. Its directory is kept if the test
+//! fails.
 
 mod node;
 
@@ -27,25 +28,26 @@ use crate::pki::Pki;
 use crate::skip::say;
 use crate::wait::until;
 
-/// Node ids of a fleet.
+/// IDs of the initial nodes.
 pub const NODES: [u64; 3] = [1, 2, 3];
 
-/// What a test wants otherwise than usual.
+/// Coordinator settings that a test can override.
 #[derive(Debug, Clone)]
 pub struct Settings {
-    /// Log entries between two snapshots of the Raft state.
+    /// Number of log entries between Raft snapshots.
     pub snapshot_every_entries: u64,
-    /// Log entries kept behind a snapshot.
+    /// Number of log entries to keep after a snapshot.
     pub snapshot_keep_entries: u64,
-    /// Largest gRPC message, in bytes.
+    /// Maximum gRPC message size, in bytes.
     pub request_bytes_max: usize,
-    /// Largest bundle, in bytes.
+    /// Maximum bundle size, in bytes.
     pub bundle_bytes_max: u64,
-    /// Free bytes below which bundles are refused.
+    /// Free disk space, in bytes, below which bundles are rejected.
     pub disk_reserve_bytes: u64,
-    /// Lines put into the config files as they are.
+    /// Lines to insert verbatim into the config files.
     pub extra: String,
-    /// Where the nodes run, each on the host of its number; on loopback if absent.
+    /// Network in which each node runs on the host with the same number. If `None`, the nodes run
+    /// on loopback.
     pub hosts: Option<Arc<Net>>,
 }
 
@@ -63,35 +65,33 @@ impl Default for Settings {
     }
 }
 
-/// The longest the product says that a request may wait for a leader: four times
-/// `election_timeout_max_ms` to find one, and as much again for what it then answers.
+/// The documented maximum time that a request waits for a leader: four times
+/// `election_timeout_max_ms`. The leader's response may then take as long again.
 pub const LEADER_PATIENCE: Duration = Duration::from_millis(4 * 1200);
 
-/// A fleet, running or not.
+/// A test fleet, running or stopped.
 pub struct Fleet {
-    /// Its identity.
     pub id: FleetId,
-    /// Its recovery key.
     pub recovery: RecoverySecret,
-    /// Its authority.
+    /// The fleet's CA.
     pub pki: Pki,
     nodes: Vec<Node>,
     settings: Settings,
     directory: Option<TempDir>,
-    /// Whether a test has failed on it.
+    /// Whether to keep the directory because a test failed.
     is_kept: AtomicBool,
-    /// Certificates made for operators.
+    /// Number of user certificates issued.
     operators: AtomicU64,
     _place: Place,
 }
 
 impl Fleet {
-    /// Starts a fleet and waits until every node serves.
+    /// Starts a fleet and waits until every node serves requests.
     pub async fn start() -> Self {
         Self::start_with(Settings::default()).await
     }
 
-    /// The same with settings of its own.
+    /// Starts a fleet with custom settings and waits until every node serves requests.
     pub async fn start_with(settings: Settings) -> Self {
         let mut fleet = Self::prepare(settings).await;
         fleet.start_all();
@@ -99,8 +99,8 @@ impl Fleet {
         fleet
     }
 
-    /// The same with nodes that stand for election after seconds only: no busy moment of this machine makes
-    /// another one lead, and a node that is lost is missed late.
+    /// Starts a fleet with election timeouts of several seconds. Load spikes on the machine do not
+    /// cause a leader change, but a lost node is detected late.
     pub async fn start_calm() -> Self {
         let mut fleet = Self::prepare(Settings::default()).await;
         let calm = "[raft]\nelection_timeout_min_ms = 3000\nelection_timeout_max_ms = 6000";
@@ -112,10 +112,7 @@ impl Fleet {
         fleet
     }
 
-    /// Makes everything a fleet needs and starts nothing.
-    ///
-    /// # Panics
-    /// When files cannot be made.
+    /// Creates all of a fleet's files without starting any node.
     pub async fn prepare(settings: Settings) -> Self {
         let place = gate::enter().await;
         proto::tls::install_crypto_provider();
@@ -144,20 +141,14 @@ impl Fleet {
         }
     }
 
-    /// Admits another node and starts it as one that joins, with an empty directory; gives its id.
-    ///
-    /// # Panics
-    /// When the fleet refuses.
+    /// Adds a node, starts it in join mode with an empty data directory, and returns its ID.
     pub async fn add_node(&mut self) -> u64 {
         let id = self.admit_node().await;
         self.node_mut(id).start();
         id
     }
 
-    /// Admits another node, which is ready to be started; gives its id.
-    ///
-    /// # Panics
-    /// When the fleet refuses.
+    /// Adds a node without starting it, and returns its ID.
     pub async fn admit_node(&mut self) -> u64 {
         let id = self.nodes.iter().map(|node| node.id).max().unwrap_or(0) + 1;
         let seeds: Vec<String> =
@@ -174,11 +165,8 @@ impl Fleet {
         id
     }
 
-    /// Makes certificate and config of a node that will join under this id; starts nothing. `seeds`
-    /// are the addresses that its config names, of nodes 1, 2 and so on.
-    ///
-    /// # Panics
-    /// When files cannot be made.
+    /// Creates the certificate and config of a node that will join with this ID, without starting
+    /// it. `seeds` are the addresses of nodes 1, 2 and so on, which its config lists.
     pub fn prepare_node(&mut self, id: u64, seeds: &[String]) {
         let node = Node::new(self.directory(), id, &self.settings);
         let who = Who::Coordinator(NodeId::new(id));
@@ -191,13 +179,13 @@ impl Fleet {
         self.nodes.push(node);
     }
 
-    /// Ids of the nodes that run.
+    /// Returns the IDs of the running nodes.
     #[must_use]
     pub fn running(&self) -> Vec<u64> {
         self.nodes.iter().filter(|node| node.runs()).map(|node| node.id).collect()
     }
 
-    /// The command line of an admin who asks the nodes that run.
+    /// Returns a CLI runner for an admin that connects to the running nodes.
     #[must_use]
     pub fn admin_cli(&self) -> Cli {
         let addresses: Vec<String> =
@@ -206,7 +194,7 @@ impl Fleet {
         Cli::for_fleet(&self.scratch("admin"), &addresses, admin.files())
     }
 
-    /// Starts every node that does not run.
+    /// Starts every stopped node.
     pub fn start_all(&mut self) {
         for node in &mut self.nodes {
             if !node.runs() {
@@ -225,10 +213,8 @@ impl Fleet {
         }
     }
 
-    /// Waits until this node answers a linearizable read of a fleet that has its identity.
-    ///
-    /// # Panics
-    /// When it does not, or ends meanwhile.
+    /// Waits until a node answers a linearizable read and the fleet is initialized. Panics on a
+    /// timeout or if the node exits.
     pub async fn serves(&mut self, admin: &Party, id: u64) {
         let address = self.address(id);
         let mut client = admin.fleet(&address);
@@ -244,19 +230,13 @@ impl Fleet {
         .await;
     }
 
-    /// Directory of the whole fleet.
-    ///
-    /// # Panics
-    /// Never while the fleet lives.
+    /// Returns the fleet's root directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.as_ref().expect("there until the fleet is dropped").path()
     }
 
-    /// A place for a test's own files in it, made.
-    ///
-    /// # Panics
-    /// When it cannot be made.
+    /// Creates and returns a subdirectory for a test's own files.
     #[must_use]
     pub fn scratch(&self, name: &str) -> PathBuf {
         let path = self.directory().join("scratch").join(name);
@@ -264,53 +244,44 @@ impl Fleet {
         path
     }
 
-    /// One of the nodes.
-    ///
-    /// # Panics
-    /// When there is none of this id.
+    /// Returns a node. Panics if the ID is unknown.
     #[must_use]
     pub fn node(&self, id: u64) -> &Node {
         self.nodes.iter().find(|node| node.id == id).expect("nodes are 1 to 3")
     }
 
-    /// One of the nodes, to start or end it.
-    ///
-    /// # Panics
-    /// When there is none of this id.
+    /// Returns a node for starting or stopping. Panics if the ID is unknown.
     pub fn node_mut(&mut self, id: u64) -> &mut Node {
         self.nodes.iter_mut().find(|node| node.id == id).expect("nodes are 1 to 3")
     }
 
-    /// `host:port` of a node.
+    /// Returns a node's `host:port`.
     #[must_use]
     pub fn address(&self, id: u64) -> String {
         self.node(id).address()
     }
 
-    /// `host:port` of all nodes.
+    /// Returns the `host:port` of every node.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(Node::address).collect()
     }
 
-    /// The nodes other than this one.
+    /// Returns the IDs of the other two initial nodes.
     #[must_use]
     pub fn others(id: u64) -> [u64; 2] {
         let mut others = NODES.into_iter().filter(|other| *other != id);
         [others.next().expect("three nodes"), others.next().expect("three nodes")]
     }
 
-    /// Starts a node and waits until it serves.
+    /// Starts a node and waits until it serves requests.
     pub async fn start_node(&mut self, id: u64) {
         self.node_mut(id).start();
         let admin = self.operator(Role::Admin);
         self.serves(&admin, id).await;
     }
 
-    /// Stops all nodes by SIGTERM, one after the other.
-    ///
-    /// # Panics
-    /// When one does not end well.
+    /// Stops each node in turn with SIGTERM, and asserts that it exits successfully.
     pub async fn stop_all(&mut self) {
         for id in NODES {
             if self.node(id).runs() {
@@ -320,10 +291,8 @@ impl Fleet {
         }
     }
 
-    /// The fleet's status as this node gives it, once there is a leader to ask.
-    ///
-    /// # Panics
-    /// When it is refused.
+    /// Returns the status from a node, retrying until there is a leader. Panics on a non-retryable
+    /// error.
     pub async fn status(&self, id: u64) -> v1::GetStatusResponse {
         let mut client = self.operator(Role::Viewer).fleet(&self.address(id));
         until(&format!("node {id} gives the status"), async || {
@@ -340,7 +309,7 @@ impl Fleet {
         .await
     }
 
-    /// Waits until the running nodes agree on a leader that runs, and gives its id.
+    /// Waits until the running nodes agree on a running leader, and returns its ID.
     pub async fn leader(&self) -> u64 {
         let viewer = self.operator(Role::Viewer);
         let running: Vec<u64> =
@@ -360,19 +329,20 @@ impl Fleet {
         .await
     }
 
-    /// Has this node lead.
+    /// Transfers leadership to a node and waits until it is the leader.
     pub async fn lead(&self, id: u64) {
         let admin = self.operator(Role::Admin);
         until(&format!("node {id} leads"), async || {
             let request = v1::TransferLeaderRequest { node_id: id, ..Default::default() };
-            // Whoever is asked while there is no leader is asked again.
+            // The request can fail while there is no leader. The loop retries it.
             let _ = admin.fleet(&self.address(id)).transfer_leader(request).await.answer();
             (self.leader().await == id).then_some(())
         })
         .await;
     }
 
-    /// Waits until a node has applied what the leader had in its log when this was called.
+    /// Waits until a node has applied all entries that were in the leader's log at the time of the
+    /// call.
     pub async fn caught_up(&self, id: u64) {
         let leader = self.leader().await;
         let goal = self
@@ -390,36 +360,33 @@ impl Fleet {
         .await;
     }
 
-    /// An operator of this role.
+    /// Creates a user with the given role.
     #[must_use]
     pub fn operator(&self, role: Role) -> Party {
         let who = Who::Operator { name: "test".to_owned(), role };
-        // Files of their own: somebody else may read those of before.
+        // Use new files, because earlier ones may still be in use.
         let number = self.operators.fetch_add(1, Ordering::Relaxed);
         Party::with(&self.pki.issue(&format!("operator-{}-{number}", role.as_str()), who))
     }
 
-    /// Has its directory stay when it ends: a test has failed on it.
+    /// Keeps the fleet's directory on drop, for debugging a failed test.
     pub fn keep(&self) {
         self.is_kept.store(true, Ordering::Relaxed);
     }
 
-    /// The public half of the recovery key.
+    /// Returns the public recovery key.
     #[must_use]
     pub fn recovery_public(&self) -> RecoveryPublic {
         self.recovery.public()
     }
 
-    /// Writes the fleet's recovery key as the files `key init` makes; gives the secret's path.
-    ///
-    /// # Panics
-    /// When files cannot be made.
+    /// Writes the recovery key files as `key init` does, and returns the path of the secret key.
     #[must_use]
     pub fn recovery_files(&self) -> PathBuf {
         let directory = self.directory().join("recovery");
         std::fs::create_dir_all(&directory).expect("a directory can be made");
         let public = self.recovery_public().to_text();
-        // Whole at each moment: several agents may be enrolled at once.
+        // Replace the files atomically, because several agents may be enrolling concurrently.
         for (name, text) in [
             ("recovery.key", self.recovery.to_text().as_bytes()),
             ("recovery.pub", public.as_bytes()),
@@ -431,11 +398,8 @@ impl Fleet {
         directory.join("recovery.key")
     }
 
-    /// Gives the fleet's recovery key to five holders, any three of whom have it: the first three's
-    /// files, beside a `recovery.pub` that knows of all.
-    ///
-    /// # Panics
-    /// When files cannot be made.
+    /// Splits the recovery key into five shares with a threshold of three, and returns the files of
+    /// the first three. A `recovery.pub` that lists all five is written next to them.
     #[must_use]
     pub fn recovery_shares(&self) -> [PathBuf; 3] {
         let shares = self.recovery.split(3, 5, &SystemRandom).expect("three of five");
@@ -451,10 +415,7 @@ impl Fleet {
         })
     }
 
-    /// Asserts that no server wrote an ERROR other than events of these names, and none panicked.
-    ///
-    /// # Panics
-    /// When one did.
+    /// Asserts that no node panicked or logged an ERROR event other than those named in `allowed`.
     pub fn assert_quiet(&self, allowed: &[&str]) {
         for node in &self.nodes {
             for event in node.log().events() {
@@ -476,7 +437,7 @@ impl Fleet {
 
 impl Drop for Fleet {
     fn drop(&mut self) {
-        // Servers first, so that nobody writes into what is removed.
+        // Kill the servers first, so that they do not write to the directory while it is removed.
         for node in &mut self.nodes {
             node.kill_if_running();
         }

@@ -1,6 +1,7 @@
-//! A fleet as people make one, by the product's own verbs: founded on the first host, joined by the
-//! others with tokens. A host is a directory, an address and, where the test wants it, a network
-//! namespace of its own.
+//! Test fixture that sets up a fleet with the CLI, as users do: `fleet init` on the first host, and
+//! join tokens for the others.
+//!
+//! A host consists of a directory, an address and, optionally, its own network namespace.
 
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
@@ -21,7 +22,7 @@ use crate::process::Process;
 use crate::skip::say;
 use crate::wait::until;
 
-/// One host.
+/// A simulated machine that runs one coordinator.
 pub struct Host {
     name: String,
     address: String,
@@ -32,14 +33,14 @@ pub struct Host {
 }
 
 impl Host {
-    /// One on loopback, with a port of its own.
+    /// Creates a host on loopback with its own port.
     #[must_use]
     pub fn on_loopback(root: &Path, number: u64) -> Self {
         let port = Port::reserve();
         Self::new(root, number, port.address(), None, Some(port))
     }
 
-    /// One in a network namespace, at an address of its own.
+    /// Creates a host in a network namespace with its own address.
     #[must_use]
     pub fn in_namespace(root: &Path, number: u64, namespace: &str, address: &str) -> Self {
         Self::new(root, number, address.to_owned(), Some(namespace.to_owned()), None)
@@ -57,35 +58,31 @@ impl Host {
         Self { name, address, directory, namespace, _port: port, process: None }
     }
 
-    /// Its name in the fleet.
+    /// Returns the coordinator's name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// `host:port` of its gRPC.
+    /// Returns the gRPC address as `host:port`.
     #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
-    /// Where its files are.
+    /// Returns the host's directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// A file in its directory, as text.
-    ///
-    /// # Panics
-    /// When it cannot be read.
+    /// Reads a text file from the host's directory.
     #[must_use]
     pub fn text(&self, name: &str) -> String {
         let path = self.directory.join(name);
         std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     }
 
-    /// Its log.
     #[must_use]
     pub fn log(&self) -> Log {
         Log::at(&self.log_path())
@@ -95,7 +92,7 @@ impl Host {
         self.directory.with_extension("log.json")
     }
 
-    /// The product's command on this host, with JSON output.
+    /// Builds a CLI command that runs on this host, with JSON output.
     #[must_use]
     pub fn command<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         let mut command = match &self.namespace {
@@ -111,17 +108,17 @@ impl Host {
         command
     }
 
-    /// Runs a verb on this host to its end.
+    /// Runs a CLI command on this host to completion.
     pub async fn run<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Done {
         Cli::finish(self.command(arguments)).await
     }
 
-    /// Starts its coordinator by its config file.
+    /// Starts the coordinator with its config file.
     pub fn start(&mut self) {
         self.start_with(Vec::new());
     }
 
-    /// The same, with more in its environment.
+    /// Starts the coordinator with additional environment variables.
     pub fn start_with(&mut self, environment: Vec<(&str, String)>) {
         let config = self.directory.join("coordinator.toml");
         let mut command = self.command(&["--log", "json", "--log-level", "info"]);
@@ -130,41 +127,30 @@ impl Host {
         self.start_by(command);
     }
 
-    /// Starts its coordinator by a command.
-    ///
-    /// # Panics
-    /// When it runs already.
+    /// Starts the coordinator with a custom command. Panics if it is already running.
     pub fn start_by(&mut self, mut command: Command) {
         assert!(self.process.is_none(), "{} runs already", self.name);
         self.process = Some(Process::start(&self.name, &mut command, &self.log_path()));
     }
 
-    /// Whether it was started and not ended by the test.
+    /// Returns whether the test has started the coordinator and not yet stopped it.
     #[must_use]
     pub const fn runs(&self) -> bool {
         self.process.is_some()
     }
 
-    /// SIGKILL.
-    ///
-    /// # Panics
-    /// When it does not run.
+    /// Kills the coordinator with SIGKILL. Panics if it is not running.
     pub fn kill(&mut self) {
         self.process.take().expect("it runs").kill();
     }
 
-    /// SIGTERM; how it ended.
-    ///
-    /// # Panics
-    /// When it does not run, or does not end.
+    /// Stops the coordinator with SIGTERM and returns its exit status. Panics if it is not running
+    /// or does not exit.
     pub async fn stop(&mut self) -> ExitStatus {
         self.process.take().expect("it runs").stop().await
     }
 
-    /// Fails the test if it has ended by itself.
-    ///
-    /// # Panics
-    /// When it has.
+    /// Fails the test if the coordinator has exited on its own.
     pub fn require_running(&mut self) {
         let log = self.log();
         if let Some(status) = self.process.as_mut().and_then(Process::ended) {
@@ -173,22 +159,18 @@ impl Host {
     }
 }
 
-/// The fleet that was founded on the first of some hosts.
+/// A fleet that was initialized with the CLI on the first of its hosts.
 pub struct Founded {
-    /// The hosts; the first founded it.
+    /// The hosts. `fleet init` runs on the first.
     pub hosts: Vec<Host>,
-    /// Its recovery key.
     pub recovery: RecoverySecret,
     directory: Option<TempDir>,
     _place: Place,
 }
 
 impl Founded {
-    /// Founds a fleet on the first of `hosts`, which are made below the given directory, and waits
-    /// until it serves.
-    ///
-    /// # Panics
-    /// When a verb fails.
+    /// Initializes a fleet on the first host and waits until it serves requests. `hosts` creates
+    /// the hosts under the directory that it receives.
     pub async fn found(hosts: impl FnOnce(&Path) -> Vec<Host>) -> Self {
         let mut founded = Self::prepare(hosts).await;
         let _ = founded.init(&[]).await.success();
@@ -197,10 +179,8 @@ impl Founded {
         founded
     }
 
-    /// Only the hosts and a recovery key, its files in `keys`: nothing is founded yet.
-    ///
-    /// # Panics
-    /// When a verb fails.
+    /// Creates the hosts and a recovery key, with its files in `keys`, without initializing the
+    /// fleet.
     pub async fn prepare(hosts: impl FnOnce(&Path) -> Vec<Host>) -> Self {
         let place = gate::enter().await;
         proto::tls::install_crypto_provider();
@@ -217,7 +197,7 @@ impl Founded {
         Self { hosts, recovery, directory: Some(directory), _place: place }
     }
 
-    /// Runs `fleet init` on the first host, with more arguments.
+    /// Runs `fleet init` on the first host, with additional arguments.
     pub async fn init(&self, more: &[&str]) -> Done {
         let host = &self.hosts[0];
         let keys = self.directory().join("keys/recovery.pub");
@@ -227,47 +207,39 @@ impl Founded {
         Cli::finish(command).await
     }
 
-    /// Directory of everything.
-    ///
-    /// # Panics
-    /// Never while the fleet lives.
+    /// Returns the fixture's root directory.
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.as_ref().expect("there until the fleet is dropped").path()
     }
 
-    /// The first operator's directory.
+    /// Returns the first user's directory.
     #[must_use]
     pub fn operator(&self) -> PathBuf {
         self.hosts[0].directory().join("operator")
     }
 
-    /// The first operator's certificate.
+    /// Returns the first user's TLS files.
     #[must_use]
     pub fn admin(&self) -> TlsFiles {
         let at = |name: &str| self.operator().join(name);
         TlsFiles { ca: at("ca.pem"), certificate: at("operator.pem"), key: at("operator.key") }
     }
 
-    /// The first operator runs a verb on a host.
+    /// Runs a CLI command on a host as the first user.
     pub async fn operate(&self, host: usize, arguments: &[&str]) -> Done {
         let mut command = self.hosts[host].command(&["--operator-dir"]);
         command.arg(self.operator()).args(arguments);
         Cli::finish(command).await
     }
 
-    /// The same, of a verb that must succeed.
-    ///
-    /// # Panics
-    /// When it does not.
+    /// Runs a CLI command on a host as the first user, asserts that it succeeds, and returns its
+    /// JSON output.
     pub async fn json(&self, host: usize, arguments: &[&str]) -> Value {
         self.operate(host, arguments).await.success().json()
     }
 
-    /// Waits until the first operator gets an answer of the whole fleet.
-    ///
-    /// # Panics
-    /// When a host has ended by itself.
+    /// Waits until `status` succeeds for the first user. Panics if a coordinator exits.
     pub async fn serves(&mut self) {
         until("the fleet serves", async || {
             for host in &mut self.hosts {
@@ -279,7 +251,7 @@ impl Founded {
         .await;
     }
 
-    /// Makes a token for a host.
+    /// Creates a join token for a host.
     pub async fn token(&self, host: usize, more: &[&str]) -> String {
         let host = &self.hosts[host];
         let arguments = ["node", "token", host.name(), "--address", host.address()];
@@ -287,7 +259,7 @@ impl Founded {
         made["token"].as_str().expect("a token").to_owned()
     }
 
-    /// A host joins with a token; not started.
+    /// Runs `coordinator join` on a host, without starting the coordinator.
     pub async fn join(&self, host: usize, token: &str) -> Done {
         let host = &self.hosts[host];
         let mut command = host.command(&["coordinator", "join", token, "--listen"]);
@@ -295,10 +267,7 @@ impl Founded {
         Cli::finish(command).await
     }
 
-    /// A host joins, runs, and votes.
-    ///
-    /// # Panics
-    /// When one of these does not succeed.
+    /// Joins a host, starts its coordinator and promotes it to a voter.
     pub async fn join_and_vote(&mut self, host: usize) {
         let token = self.token(host, &[]).await;
         let _ = self.join(host, &token).await.success();
@@ -308,10 +277,7 @@ impl Founded {
         assert_eq!(done["done"], true, "{done}");
     }
 
-    /// A certificate for somebody, as coordinators will give them out.
-    ///
-    /// # Panics
-    /// When it cannot be made.
+    /// Issues a certificate for a principal, as a coordinator would.
     #[must_use]
     pub fn certify(&self, name: &str, party: Who) -> TlsFiles {
         use proto::authority::{Intermediate, PrivateKey, Term};

@@ -1,25 +1,26 @@
-//! Few fleets run at a time on one machine, over all test threads and processes: more would measure
-//! the machine's patience instead of the product. A lock on a file, so that the place of a test that
-//! was killed is free at once.
+//! Limits how many test fleets run concurrently on one machine, across all test threads and
+//! processes.
+//!
+//! Without a limit, the tests would measure machine load rather than the product. Slots are file
+//! locks, so a killed test releases its slot immediately.
 
 use std::fs::File;
 use std::time::Duration;
 
 use crate::wait::until_in;
 
-/// Two for each core of a machine of two: most of what fleets do is to wait, for each other and for clocks.
+/// Maximum number of concurrent fleets: two per core on a two-core machine, since fleets mostly
+/// wait for other nodes and for timers.
 const PLACES: usize = 4;
-/// Longer than everything before us in the queue can take.
+/// Longer than all tests ahead in the queue can take.
 const PATIENCE: Duration = Duration::from_secs(900);
 
-/// A place to run a fleet in; given back on drop.
+/// Permission to run one fleet. Released on drop.
 #[derive(Debug)]
 pub struct Place(#[allow(dead_code, reason = "holds the lock")] File);
 
-/// Waits for a place. One waits at a time, so that whoever came first is next.
-///
-/// # Panics
-/// When none becomes free.
+/// Waits for a free slot. Only one caller polls at a time, so that earlier callers go first. Panics
+/// on a timeout.
 pub async fn enter() -> Place {
     let _turn = until_in(PATIENCE, "a turn at the gate", async || try_lock("turn")).await;
     until_in(PATIENCE, "a place to run a fleet in", async || {

@@ -1,13 +1,10 @@
-//! The dashboards of `deploy/grafana`, and what Grafana would ask Prometheus for them.
+//! Loads the Grafana dashboards in `deploy/grafana` and extracts their Prometheus queries.
 
 use serde_json::Value;
 
 use crate::prometheus::list;
 
-/// All of them, by the names of their files.
-///
-/// # Panics
-/// When one is no JSON.
+/// Returns every dashboard with its file stem. Panics on invalid JSON.
 #[must_use]
 pub fn dashboards() -> Vec<(String, Value)> {
     let files = std::fs::read_dir(crate::binary::workspace().join("deploy/grafana"));
@@ -21,28 +18,25 @@ pub fn dashboards() -> Vec<(String, Value)> {
     read.collect()
 }
 
-/// Those of a dashboard, with those in rows that are folded up.
+/// Returns a dashboard's panels, including those in collapsed rows.
 #[must_use]
 pub fn panels(dashboard: &Value) -> Vec<&Value> {
     let upper = list(&dashboard["panels"]).iter();
     upper.flat_map(|panel| [panel].into_iter().chain(list(&panel["panels"]))).collect()
 }
 
-/// What a panel or a variable asks.
+/// The query of a panel or a variable.
 #[derive(Debug, Clone)]
 pub struct Query {
-    /// `DASHBOARD/TITLE`, or `DASHBOARD/$VARIABLE`.
+    /// Location of the query: `DASHBOARD/TITLE` or `DASHBOARD/$VARIABLE`.
     pub place: String,
-    /// With Grafana's variables in it.
+    /// The PromQL expression, with Grafana variables unexpanded.
     pub expression: String,
-    /// Labels that its legend shows, or by which its table is joined.
+    /// Labels that the legend shows or that the table is joined on.
     pub labels: Vec<String>,
 }
 
-/// All of all dashboards.
-///
-/// # Panics
-/// When a variable asks otherwise than by `label_values`.
+/// Returns the queries of all dashboards. Panics if a variable's query does not use `label_values`.
 #[must_use]
 pub fn queries() -> Vec<Query> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();

@@ -1,7 +1,9 @@
-//! Histories of real fleets: clients commit and read the heads of a few clusters through every node
-//! while nodes are killed, frozen and cut off from each other; what each saw is written down, and
-//! porcupine (`tests/checker`) says whether one register per cluster explains it. A run with too few
-//! answers shows nothing and is void; a checker that finds no answer in time has found a fault.
+//! Linearizability tests against real coordinator processes.
+//!
+//! Clients commit and read the newest backups of a few clusters through every node while nodes are
+//! killed, paused and partitioned. Every call is recorded, and Porcupine (`tests/checker`) checks
+//! the history against a model with one register per cluster. A run with too few responses is
+//! inconclusive. A checker timeout counts as a failure.
 
 mod check;
 mod client;
@@ -24,64 +26,60 @@ use client::Clients;
 use fault::Faults;
 use history::History;
 
-/// The namespace of the clients, which all nodes hear whatever they hear of each other.
+/// Host number of the clients' network namespace, which can reach all nodes during any partition.
 const CLIENTS: u8 = 4;
-/// Answers a second below which a run shows nothing. Programs that are not optimised do about half.
+/// Minimum responses per second for a run to be conclusive. Unoptimized builds reach about half the
+/// rate.
 pub const RATE_MIN: f64 = if cfg!(debug_assertions) { 25.0 } else { 50.0 };
 
-/// What came of one run.
+/// Results of one run.
 #[derive(Debug)]
 pub struct Run {
-    /// It gives the run's plan again.
+    /// Seed that reproduces the run's plan.
     pub seed: u64,
-    /// What happened to the nodes.
+    /// The injected faults.
     pub plan: Plan,
-    /// Calls that were answered.
+    /// Number of calls that received a response.
     pub answered: usize,
-    /// Writes of which nobody knows whether they were done.
+    /// Number of writes whose outcome is unknown.
     pub unknown: usize,
-    /// Answered calls a second.
+    /// Responses per second.
     pub rate: f64,
-    /// Elections that clients saw: how often another node led.
+    /// Number of observed leader changes.
     pub leaders: usize,
-    /// What is wrong; nothing, if the product is right.
+    /// Violations found. Empty if the product behaved correctly.
     pub wrong: Vec<String>,
-    /// History and logs, kept of a run that is not good.
+    /// Directory with the history and logs of a failed run.
     pub kept: Option<PathBuf>,
 }
 
 impl Run {
-    /// Whether it shows nothing: too few answers.
+    /// Returns whether the run found no violation but had too few responses to be conclusive.
     #[must_use]
     pub fn is_void(&self) -> bool {
         self.wrong.is_empty() && self.rate < RATE_MIN
     }
 }
 
-/// Whether runs are possible here: namespaces, a packet filter and the checker.
-///
-/// # Errors
-/// In words why not.
+/// Checks that network namespaces, a packet filter and the checker are available. The error
+/// explains which one is missing.
 pub fn available() -> Result<(), String> {
     let net = Net::make(2).ok_or("network namespaces are not permitted to this user")?;
     net.try_separate(&[(1, 2)]).map_err(|why| format!("no packet filter: {why}"))?;
     checker().map(drop)
 }
 
-/// What clients ask of reads.
+/// Consistency level of the clients' reads.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reads {
-    /// The state as a majority confirms it (invariant R4).
+    /// Reads are confirmed by a quorum (invariant R4).
     Linearizable,
-    /// That of whichever node is asked: what a product with a fault would give, and the checker must
-    /// find.
+    /// Reads return the local state of the queried node. This simulates a bug that the checker must
+    /// detect.
     Local,
 }
 
-/// One run: some five seconds. Its files go below `keep` when it is not good.
-///
-/// # Panics
-/// When the fleet cannot be run.
+/// Performs one run, which takes about five seconds. If it fails, its files are saved under `keep`.
 #[must_use]
 pub fn run(seed: u64, reads: Reads, keep: &Path) -> Run {
     let net = Arc::new(Net::make(CLIENTS).expect("network namespaces are permitted"));
@@ -102,7 +100,7 @@ async fn run_inside(seed: u64, reads: Reads, net: Arc<Net>, keep: PathBuf) -> Ru
     }
     let lasted = began.elapsed();
     let answered = history.answered();
-    // Everything is well again: now everybody must be served, and sees the same.
+    // All faults are over, so every client must now be served and see the same state.
     fleet.ready().await;
     let mut wrong = clients.end(&fleet).await;
     for id in NODES {
@@ -139,7 +137,7 @@ fn rate(answered: usize, lasted: Duration) -> f64 {
     answered as f64 / lasted.as_secs_f64()
 }
 
-/// History, its picture, what was wrong, and the nodes' logs.
+/// Saves the history, its visualization, the violations and the nodes' logs.
 fn keep_files(fleet: &Fleet, history: &Path, to: &Path, run: &Run) -> PathBuf {
     std::fs::create_dir_all(to).expect("a directory can be made");
     let mut files = vec![history.join("history.jsonl"), history.join("history.html")];

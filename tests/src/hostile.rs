@@ -1,5 +1,5 @@
-//! Who means harm, or is broken: connections that say nothing or rubbish, clients that read nothing,
-//! requests that are too large, never end, or come from nobody. Each kind goes on until it is dropped.
+//! Malicious and broken clients for load tests: idle connections, garbage bytes, stalled readers,
+//! and oversized, unfinished or unauthenticated requests. Each runs until it is dropped.
 
 use std::collections::VecDeque;
 use std::convert::Infallible;
@@ -19,10 +19,11 @@ use tonic::transport::Channel;
 
 use crate::client::Party;
 
-/// Between two tries of one attacker: what is shown is the fleet's patience, not this machine's.
+/// Delay between a client's attempts, so that the test stresses the coordinators rather than this
+/// machine.
 const PACE: Duration = Duration::from_millis(20);
 
-/// A body of any bytes, which need not be what gRPC asks for.
+/// An HTTP body of arbitrary bytes, which need not be valid gRPC.
 struct Raw {
     pieces: VecDeque<Bytes>,
     ends: bool,
@@ -39,20 +40,20 @@ impl http_body::Body for Raw {
         match self.pieces.pop_front() {
             Some(piece) => Poll::Ready(Some(Ok(Frame::data(piece)))),
             None if self.ends => Poll::Ready(None),
-            // Nobody wakes it: the rest never comes.
+            // No waker is registered, so the body never ends.
             None => Poll::Pending,
         }
     }
 }
 
-/// The head of a gRPC message of so many bytes.
+/// Returns the gRPC frame header for a message of length `bytes`.
 fn head(bytes: u32) -> Bytes {
     let mut head = vec![0];
     head.extend(bytes.to_be_bytes());
     head.into()
 }
 
-/// Sends any body to any path, and waits for the head of an answer; whether there was one.
+/// Sends a body to a path and waits for the response headers. Returns whether they arrived.
 async fn post(channel: &mut Channel, path: &str, body: Raw) -> bool {
     let request = http::Request::post(format!("http://coordinator{path}"))
         .header("content-type", "application/grpc")
@@ -68,7 +69,7 @@ async fn post(channel: &mut Channel, path: &str, body: Raw) -> bool {
     GrpcService::call(channel, request).await.is_ok()
 }
 
-/// Some attackers of one kind; they end when this is dropped.
+/// A set of hostile client tasks, which are aborted on drop.
 #[derive(Default)]
 pub struct Attack(JoinSet<()>);
 
@@ -82,7 +83,7 @@ impl Attack {
         self
     }
 
-    /// Connections that are opened and then say nothing.
+    /// Adds connections that never send anything.
     #[must_use]
     pub fn silent(self, address: &str, count: usize) -> Self {
         let address = address.to_owned();
@@ -91,7 +92,7 @@ impl Attack {
             async move {
                 loop {
                     if let Ok(mut stream) = TcpStream::connect(&address).await {
-                        // Until the coordinator has had enough.
+                        // Wait until the coordinator closes the connection.
                         let _ = stream.read(&mut [0; 16]).await;
                     }
                     tokio::time::sleep(PACE).await;
@@ -100,7 +101,7 @@ impl Attack {
         })
     }
 
-    /// Connections that say rubbish.
+    /// Adds connections that send random bytes.
     #[must_use]
     pub fn rubbish(self, address: &str, count: usize) -> Self {
         let address = address.to_owned();
@@ -121,7 +122,7 @@ impl Attack {
         })
     }
 
-    /// Connections of their own, each of which asks now and then what it may ask.
+    /// Adds separate connections that each send a permitted request periodically.
     #[must_use]
     pub fn crowd(self, party: &Party, address: &str, cluster: &str, count: usize) -> Self {
         const ASKS_EVERY: Duration = Duration::from_secs(5);
@@ -136,7 +137,7 @@ impl Attack {
                         which: Some(v1::get_point_request::Which::Newest(true)),
                         stale: true,
                     };
-                    // One that is not let in tries again.
+                    // A rejected client tries again.
                     let _ = catalog.get_point(request).await;
                     tokio::time::sleep(ASKS_EVERY).await;
                 }
@@ -144,7 +145,7 @@ impl Attack {
         })
     }
 
-    /// Readers of a bundle that take its first piece and then nothing, without going away.
+    /// Adds readers that take the first chunk of a bundle and then stall without disconnecting.
     #[must_use]
     pub fn slow_readers(
         self,
@@ -174,8 +175,8 @@ impl Attack {
         })
     }
 
-    /// Requests that announce a message of so many bytes, send nearly all of it, and never the rest:
-    /// many on each connection.
+    /// Adds requests that announce a message of length `bytes`, send most of it, and never finish.
+    /// They share one connection.
     #[must_use]
     pub fn unended(
         self,
@@ -203,7 +204,7 @@ impl Attack {
         })
     }
 
-    /// Requests with far too large messages.
+    /// Adds requests with messages far above the size limit.
     #[must_use]
     pub fn oversize(self, party: &Party, address: &str, path: &str, count: usize) -> Self {
         let channel = party.channel(address);
@@ -222,7 +223,7 @@ impl Attack {
         })
     }
 
-    /// Requests to all these paths, one after the other, whose messages are noise.
+    /// Adds clients that send random bytes as the message to each of `paths` in turn.
     #[must_use]
     pub fn malformed(self, party: &Party, address: &str, paths: &[String], count: usize) -> Self {
         let paths = paths.to_vec();
@@ -245,10 +246,7 @@ impl Attack {
     }
 }
 
-/// The paths of all methods of the schema.
-///
-/// # Panics
-/// Never: the schema is our own.
+/// Returns the paths of all gRPC methods in the schema.
 #[must_use]
 pub fn paths() -> Vec<String> {
     let schema = <prost_types::FileDescriptorSet as prost::Message>::decode(v1::DESCRIPTOR_SET);

@@ -1,4 +1,4 @@
-//! A real Kubernetes API server over a real etcd, per test. Nothing here stands in for Kubernetes.
+//! Runs a real Kubernetes API server and etcd for each test. Nothing is mocked.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,10 +15,10 @@ use crate::ports::Port;
 use crate::process::Process;
 use crate::wait::until_in;
 
-/// A server starts in seconds; two cores may be busy.
+/// A server starts in seconds, but both cores may be busy.
 const START_DEADLINE: Duration = Duration::from_secs(90);
 
-/// An API server with an etcd of its own, both on loopback.
+/// An API server with its own etcd, both on loopback.
 pub struct KubeServer {
     directory: PathBuf,
     port: Port,
@@ -30,28 +30,25 @@ pub struct KubeServer {
     arguments: Vec<String>,
 }
 
-/// The command of a program that [`peers::prepare`] has found.
+/// Returns the command for a program that [`peers::prepare`] has found.
 fn command(name: &'static str) -> Command {
     peers::command(name).unwrap_or_else(|why| panic!("{why}"))
 }
 
-/// Who may do everything.
+/// Name of the user with full permissions.
 const ADMIN: &str = "admin";
 
 impl KubeServer {
-    /// Starts one with its files in `directory`, and waits until it serves and has the system's
-    /// namespaces; `None`, said aloud, where its programs cannot be had.
+    /// Starts a server with its files in `directory`, and waits until it is ready and the system
+    /// namespaces exist.
     ///
-    /// # Panics
-    /// When it does not start, or may not be missing.
+    /// If the programs are unavailable, reports the test as skipped and returns `None`, or panics
+    /// if skipping is not allowed.
     pub async fn start(test: &str, directory: &Path) -> Option<Self> {
         Self::start_with(test, directory, &[]).await
     }
 
-    /// The same with further flags of the API server.
-    ///
-    /// # Panics
-    /// When it does not start, or may not be missing.
+    /// Like `start`, with additional API server flags.
     pub async fn start_with(test: &str, directory: &Path, flags: &[&str]) -> Option<Self> {
         let found = tokio::task::spawn_blocking(peers::prepare).await.expect("it does not panic");
         if let Err(why) = found {
@@ -93,7 +90,7 @@ impl KubeServer {
         command.arg("--data-dir").arg(self.path("etcd")).args([
             "--name=test".to_owned(),
             "--log-level=warn".to_owned(),
-            // What a test kills, it kills by process, not by power.
+            // Tests kill processes and never cut power, so fsync is unnecessary.
             "--unsafe-no-fsync".to_owned(),
             format!("--listen-client-urls={client}"),
             format!("--advertise-client-urls={client}"),
@@ -104,10 +101,7 @@ impl KubeServer {
         self.etcd = Some(Process::start("etcd", &mut command, &self.path("etcd.log")));
     }
 
-    /// Starts the API server, and waits until it is ready.
-    ///
-    /// # Panics
-    /// When it ends meanwhile.
+    /// Starts the API server and waits until it is ready. Panics if it exits.
     pub async fn start_server(&mut self) {
         let file = |name: &str| self.path(name).display().to_string();
         let mut command = command("kube-apiserver");
@@ -122,13 +116,13 @@ impl KubeServer {
             format!("--service-account-key-file={}", file("accounts.pub")),
             format!("--service-account-signing-key-file={}", file("accounts.key")),
             "--service-account-issuer=https://kubernetes.default.svc".to_owned(),
-            // It dials the addresses of its Services: these are this machine's own.
+            // The API server connects to Service addresses, so use a loopback range.
             "--service-cluster-ip-range=127.96.0.0/16".to_owned(),
             format!("--tls-cert-file={}", file("server.pem")),
             format!("--tls-private-key-file={}", file("server.key")),
             format!("--cert-dir={}", file("certificates")),
             "--allow-privileged=true".to_owned(),
-            // No controller makes accounts or their tokens here.
+            // No controller creates ServiceAccounts or their tokens here.
             "--disable-admission-plugins=ServiceAccount".to_owned(),
         ]);
         command.args(&self.arguments);
@@ -148,11 +142,9 @@ impl KubeServer {
         self.server = Some(process);
     }
 
-    /// Starts the controller manager: namespaces finish deleting, what owners owned is collected, volumes
-    /// are bound to their claims, accounts have the tokens that Secrets ask for, quotas and ranges are counted.
-    ///
-    /// # Panics
-    /// When it cannot be started.
+    /// Starts the controller manager, which completes namespace deletion, garbage-collects
+    /// dependents, binds PVCs to volumes, fills in ServiceAccount token Secrets, and tracks quotas
+    /// and Service CIDRs.
     pub fn start_controllers(&mut self) {
         let mut command = command("kube-controller-manager");
         command.args([
@@ -165,34 +157,26 @@ impl KubeServer {
              resourcequota-controller,service-cidr-controller"
                 .to_owned(),
             format!("--service-account-private-key-file={}", self.path("accounts.key").display()),
-            // How often it looks for volumes and claims to bind: else four times a minute.
+            // The default interval for binding PVCs is 15 seconds.
             "--pvclaimbinder-sync-period=1s".to_owned(),
         ]);
         let log = self.path("controllers.log");
         self.controllers = Some(Process::start("controllers", &mut command, &log));
     }
 
-    /// SIGKILL of the API server; etcd goes on.
-    ///
-    /// # Panics
-    /// When it does not run.
+    /// Kills the API server with SIGKILL and leaves etcd running. Panics if the server is not
+    /// running.
     pub fn kill_server(&mut self) {
         self.server.take().expect("the server runs").kill();
     }
 
-    /// The kubeconfig of an account.
-    ///
-    /// # Panics
-    /// When it cannot be written.
+    /// Writes a kubeconfig for an account and returns its path.
     #[must_use]
     pub fn kubeconfig(&self, account: &str) -> PathBuf {
         self.kubeconfig_with(account, &format!("token-{account}"))
     }
 
-    /// The kubeconfig of whoever has a token.
-    ///
-    /// # Panics
-    /// When it cannot be written.
+    /// Writes a kubeconfig for a bearer token and returns its path.
     #[must_use]
     pub fn kubeconfig_with(&self, account: &str, token: &str) -> PathBuf {
         let path = self.path(&format!("{account}.kubeconfig"));
@@ -213,10 +197,7 @@ impl KubeServer {
         self.client_with(&self.kubeconfig(account)).await
     }
 
-    /// A client of the tests' own, for whoever has a kubeconfig.
-    ///
-    /// # Panics
-    /// When it cannot be made.
+    /// Creates a client, without retries, from a kubeconfig.
     pub async fn client_with(&self, kubeconfig: &Path) -> Client {
         let file = Kubeconfig::read_from(kubeconfig).expect("it is a kubeconfig");
         let options = KubeConfigOptions::default();
@@ -227,7 +208,7 @@ impl KubeServer {
         Client::try_from(config).expect("a client can be made")
     }
 
-    /// Where its files are.
+    /// Returns the directory that holds the server's files.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
@@ -237,13 +218,8 @@ impl KubeServer {
         self.client.as_ref().expect("the server was started")
     }
 
-    /// Asks as the admin; an answer that is not 2xx is `Err` with its code and message.
-    ///
-    /// # Errors
-    /// What the server refused.
-    ///
-    /// # Panics
-    /// When the server does not answer.
+    /// Sends a request as the admin. Returns the status code and message as an error if the status
+    /// is not 2xx. Panics if the server does not respond.
     pub async fn ask(
         &self,
         method: &str,
@@ -268,33 +244,25 @@ impl KubeServer {
         }
     }
 
-    /// Reads one object.
-    ///
-    /// # Panics
-    /// When it is not there.
+    /// Reads an object. Panics if it does not exist.
     pub async fn get(&self, path: &str) -> Value {
         self.ask("GET", path, None).await.unwrap_or_else(|error| panic!("GET {path}: {error:?}"))
     }
 
-    /// Whether something is there.
+    /// Returns whether an object exists.
     pub async fn has(&self, path: &str) -> bool {
         self.ask("GET", path, None).await.is_ok()
     }
 
-    /// Makes an object in a collection.
-    ///
-    /// # Panics
-    /// When the server refuses.
+    /// Creates an object in a collection. Panics if the server rejects it.
     pub async fn create(&self, collection: &str, object: &Value) -> Value {
         self.ask("POST", collection, Some(object))
             .await
             .unwrap_or_else(|error| panic!("POST {collection}: {error:?}"))
     }
 
-    /// Changes an object by a server-side apply of the tests' own manager.
-    ///
-    /// # Panics
-    /// When the server refuses.
+    /// Updates an object with server-side apply, using the tests' field manager. Panics if the
+    /// server rejects it.
     pub async fn apply(&self, path: &str, object: &Value) -> Value {
         let path = format!("{path}?fieldManager=tests&force=true");
         self.ask("PATCH", &path, Some(object))
@@ -302,24 +270,19 @@ impl KubeServer {
             .unwrap_or_else(|error| panic!("PATCH {path}: {error:?}"))
     }
 
-    /// Deletes an object.
-    ///
-    /// # Panics
-    /// When the server refuses.
+    /// Deletes an object. Panics if the server rejects the request.
     pub async fn delete(&self, path: &str) {
         self.ask("DELETE", path, None).await.unwrap_or_else(|error| panic!("{path}: {error:?}"));
     }
 
-    /// The UID of `kube-system`.
+    /// Returns the UID of the `kube-system` namespace.
     pub async fn uid(&self) -> String {
         let found = self.get("/api/v1/namespaces/kube-system").await;
         found["metadata"]["uid"].as_str().expect("a uid").to_owned()
     }
 
-    /// One number of the server's metrics: how many requests of a verb it has answered.
-    ///
-    /// # Panics
-    /// When the metrics cannot be read.
+    /// Returns the number of requests with `verb` that the server has handled, according to its
+    /// metrics.
     pub async fn requests(&self, verb: &str, agent_only: bool) -> u64 {
         let request = http::Request::get("/metrics").body(Vec::new()).expect("a request");
         let text = self.client().request_text(request).await.expect("metrics");
@@ -338,7 +301,7 @@ impl KubeServer {
     }
 }
 
-/// Certificate and keys of a server.
+/// Generates the server's certificates and keys.
 fn make_files(directory: &Path) {
     let write = |name: &str, text: String| {
         std::fs::write(directory.join(name), text).expect("a file can be made");

@@ -1,6 +1,7 @@
-//! A proxy in front of a real API server, for what it cannot be made to do at will: it passes
-//! everything on as it is, but for what a test tells it. Its answers in the server's place are the
-//! server's own words.
+//! Fault-injecting proxy for a real Kubernetes API server.
+//!
+//! It simulates behavior that the server cannot produce on demand, and forwards all other requests
+//! unchanged. Injected responses use the real server's wording.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,21 +19,21 @@ use tokio::sync::{Notify, watch};
 
 use crate::kube::KubeServer;
 
-/// What is done with a request instead of passing it on as it is.
+/// A fault to apply to a request instead of forwarding it unchanged.
 #[derive(Debug, Clone)]
 pub enum Fault {
-    /// Refused with this status, or these words.
+    /// Responds with this status code and a JSON or plain-text body.
     Refuse(u16, Value),
-    /// A watch that begins and says that its version is too old.
+    /// Starts a watch that reports that its resource version is too old.
     ExpiredWatch,
-    /// Passed on once the test says so.
+    /// Delays the request until the test notifies it.
     Held(Arc<Notify>),
-    /// Passed on, and a text in the answer becomes another one.
+    /// Forwards the request, and replaces the first string with the second in the response.
     Replace(String, String),
 }
 
 impl Fault {
-    /// The server's answer to a list whose continue token is older than what etcd keeps.
+    /// Returns the server's response to a list request whose continue token has expired.
     #[must_use]
     pub fn expired_token() -> Self {
         let message = "The provided continue parameter is too old to display a consistent list \
@@ -48,7 +49,7 @@ fn status(code: u16, reason: &str, message: &str) -> Value {
 
 struct Rule {
     parts: Vec<String>,
-    /// So many pass before.
+    /// Number of matching requests to forward before the fault applies.
     passing: usize,
     left: usize,
     fault: Fault,
@@ -62,7 +63,7 @@ struct State {
     seen: Mutex<Vec<String>>,
 }
 
-/// The proxy; it ends with the test's runtime.
+/// A running proxy. It stops with the test's runtime.
 pub struct KubeProxy {
     address: String,
     directory: PathBuf,
@@ -75,10 +76,7 @@ fn lock<T>(mutex: &Mutex<T>) -> std::sync::MutexGuard<'_, T> {
 }
 
 impl KubeProxy {
-    /// Starts one that asks as the server's admin.
-    ///
-    /// # Panics
-    /// When it cannot listen.
+    /// Starts a proxy that forwards requests as the server's admin.
     pub async fn start(server: &KubeServer) -> Self {
         let listener = TcpListener::bind("127.0.0.1:0").await.expect("a port is free");
         let address = listener.local_addr().expect("it listens").to_string();
@@ -104,7 +102,7 @@ impl KubeProxy {
                     let builder = Builder::new(TokioExecutor::new());
                     let serving = builder.serve_connection(TokioIo::new(socket), answer);
                     tokio::select! {
-                        // A connection that breaks is the other end's business.
+                        // Connection errors are for the client to handle.
                         _ = serving => {}
                         _ = cuts.changed() => {}
                     }
@@ -114,16 +112,13 @@ impl KubeProxy {
         Self { address, directory: server.directory().to_owned(), state, cut }
     }
 
-    /// Where the kubeconfig of any proxy of its server is.
+    /// Returns the kubeconfig path, which all proxies of one server share.
     #[must_use]
     pub fn kubeconfig_path(&self) -> PathBuf {
         self.directory.join("proxy.kubeconfig")
     }
 
-    /// A kubeconfig that leads here.
-    ///
-    /// # Panics
-    /// When it cannot be written.
+    /// Writes a kubeconfig that points to this proxy and returns its path.
     #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
         let path = self.kubeconfig_path();
@@ -137,35 +132,35 @@ impl KubeProxy {
         path
     }
 
-    /// So many of the next requests that have all these parts, as `GET`, `/configmaps` or `watch=`,
-    /// meet this fault. A part that ends with `$` is at the end.
+    /// Applies `fault` to the next `times` requests that contain all of `parts`, such as `GET`,
+    /// `/configmaps` or `watch=`. A part that ends with `$` must match at the end.
     pub fn add(&self, parts: &[&str], times: usize, fault: Fault) {
         self.add_after(0, parts, times, fault);
     }
 
-    /// The same, once so many of them have passed.
+    /// Like `add`, but forwards the first `passing` matching requests unchanged.
     pub fn add_after(&self, passing: usize, parts: &[&str], times: usize, fault: Fault) {
         let parts = parts.iter().map(|part| (*part).to_owned()).collect();
         lock(&self.state.rules).push(Rule { parts, passing, left: times, fault });
     }
 
-    /// From now on this part of every path and query becomes another.
+    /// Replaces `from` with `to` in the path and query of all later requests.
     pub fn rewrite(&self, from: &str, to: &str) {
         lock(&self.state.rewrites).push((from.to_owned(), to.to_owned()));
     }
 
-    /// From now on the server does not hear this header. Without `accept` it answers as those did that
-    /// were older than what is asked for.
+    /// Strips a header from all later requests. Without `accept`, the server responds like an older
+    /// one that lacks the requested format.
     pub fn forget(&self, header: http::HeaderName) {
         lock(&self.state.forgotten).push(header);
     }
 
-    /// Cuts all connections.
+    /// Closes all connections.
     pub fn cut(&self) {
         self.cut.send_replace(());
     }
 
-    /// Requests so far that have all these parts, as `METHOD /path?query`.
+    /// Returns the requests so far that contain all of `parts`, as `METHOD /path?query`.
     #[must_use]
     pub fn seen(&self, parts: &[&str]) -> Vec<String> {
         let has_all = |line: &&String| parts.iter().all(|part| line.contains(part));
@@ -202,7 +197,7 @@ impl State {
             uri = uri.replace(from, to);
         }
         *request.uri_mut() = uri.parse().expect("still an address");
-        // Its name is this proxy's.
+        // The `Host` header names the proxy, not the server.
         request.headers_mut().remove(http::header::HOST);
         for header in lock(&self.forgotten).iter() {
             request.headers_mut().remove(header);
@@ -221,7 +216,7 @@ impl State {
                 Ok(json_answer(200, &format!("{event}\n")))
             }
             Some(Fault::Replace(from, to)) => {
-                // Texts are replaced in texts.
+                // Text replacement needs a JSON response rather than protobuf.
                 let is_binary = |accept: &http::HeaderValue| {
                     accept.to_str().is_ok_and(|accept| accept.contains("protobuf"))
                 };
@@ -235,7 +230,7 @@ impl State {
     }
 }
 
-/// Requests are small; answers are passed on as they come.
+/// Buffers a request body. Requests are small, whereas responses are streamed.
 async fn whole(request: Request<Incoming>) -> Result<Request<Vec<u8>>, ::kube::Error> {
     let (parts, body) = request.into_parts();
     let body = body.collect().await.map_err(::kube::Error::HyperError)?;
@@ -245,7 +240,7 @@ async fn whole(request: Request<Incoming>) -> Result<Request<Vec<u8>>, ::kube::E
 fn json_answer(code: u16, text: &str) -> Response<Body> {
     let mut answer = Response::builder().status(code).header("content-type", "application/json");
     if code == 429 {
-        // As priority and fairness says it.
+        // API Priority and Fairness sets this header.
         answer = answer.header("retry-after", "1");
     }
     answer.body(Body::from(text.as_bytes().to_vec())).expect("an answer")

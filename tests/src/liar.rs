@@ -1,5 +1,6 @@
-//! A coordinator that lies: it shows a true certificate, passes every call on to an honest coordinator, and
-//! changes some of the answers on their way back. Or it acknowledges commits that it tells nobody of.
+//! A malicious coordinator for tests. It presents a valid certificate, proxies calls to an honest
+//! coordinator, and tampers with some responses. It can also acknowledge commits without forwarding
+//! them.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -29,12 +30,13 @@ use crate::client::Party;
 use crate::ports::Port;
 use crate::sealed::Sealed;
 
-/// Changes an answer: the method's path, as `/strongroom.v1.Catalog/GetPoint`, and the message.
+/// Rewrites a response, given the method path (such as `/strongroom.v1.Catalog/GetPoint`) and the
+/// encoded message.
 type Lie = Box<dyn Fn(&str, &[u8]) -> Option<Vec<u8>> + Send>;
-/// Bundles of the liar's own making, by name.
+/// Forged bundles by ID.
 type Forged = HashMap<Vec<u8>, Bytes>;
 
-/// Runs until it is dropped.
+/// A tampering proxy that runs until it is dropped.
 pub struct Liar {
     port: Port,
     lie: Arc<Mutex<Lie>>,
@@ -44,11 +46,8 @@ pub struct Liar {
 }
 
 impl Liar {
-    /// One that shows `certificate` and asks the coordinator at `honest` as `caller`, who is the only one
-    /// that may come.
-    ///
-    /// # Panics
-    /// When it cannot listen.
+    /// Starts a proxy that presents `certificate` and forwards calls to the coordinator at `honest`
+    /// as `caller`. Only that principal should connect to it.
     pub async fn start(certificate: &TlsFiles, honest: &str, caller: &Party) -> Self {
         let port = Port::reserve();
         let lie: Arc<Mutex<Lie>> = Arc::new(Mutex::new(Box::new(|_, _| None)));
@@ -70,7 +69,7 @@ impl Liar {
                 let service = TowerToHyperService::new(service.clone());
                 tokio::spawn(async move {
                     let server = Builder::new(TokioExecutor::new()).http2_only();
-                    // Whoever hangs up has heard enough.
+                    // Ignore errors from clients that disconnect.
                     let _ = server.serve_connection(TokioIo::new(connection), service).await;
                 });
             }
@@ -78,29 +77,23 @@ impl Liar {
         Self { port, lie, forged, swallows, task }
     }
 
-    /// `host:port` of it.
+    /// Returns the proxy's `host:port`.
     #[must_use]
     pub fn address(&self) -> String {
         self.port.address()
     }
 
-    /// Lies like this from now on.
-    ///
-    /// # Panics
-    /// When a lie panicked.
+    /// Sets the function that rewrites all later responses.
     pub fn tell(&self, lie: impl Fn(&str, &[u8]) -> Option<Vec<u8>> + Send + 'static) {
         *self.lie.lock().expect("no lie panicked") = Box::new(lie);
     }
 
-    /// Answers commits by itself from now on.
+    /// Acknowledges all later commits without forwarding them.
     pub fn swallow_commits(&self) {
         self.swallows.store(true, Ordering::Relaxed);
     }
 
-    /// Has these bundles beside the honest ones from now on.
-    ///
-    /// # Panics
-    /// When a lie panicked.
+    /// Serves these forged bundles in addition to the real ones.
     pub fn forge(&self, bundles: &[&Sealed]) {
         let mut forged = self.forged.lock().expect("no lie panicked");
         forged.extend(
@@ -126,7 +119,7 @@ struct Passing {
 }
 
 impl Passing {
-    /// The answer with a forged bundle, where one is asked for.
+    /// Returns a response if the request is for a forged bundle.
     fn forged(&self, asked: &[u8]) -> Option<http::Response<Body>> {
         let asked = v1::ReadBundleRequest::decode(asked.get(5..)?).ok()?;
         let whole = self.forged.lock().expect("no lie panicked");
@@ -139,7 +132,7 @@ impl Passing {
     }
 }
 
-/// The acknowledgement of a commit that nobody else hears of.
+/// Builds a fake acknowledgement for a commit that is not forwarded.
 fn acknowledged(asked: &[u8]) -> Option<http::Response<Body>> {
     let asked = v1::CommitPointRequest::decode(asked.get(5..)?).ok()?;
     let point = v1::Point { sequence: asked.sequence, proofs: asked.proofs, ..Default::default() };
@@ -155,7 +148,7 @@ fn own_answer(message: &[u8]) -> http::Response<Body> {
     answer.body(Body::new(body)).expect("a valid answer")
 }
 
-/// A message behind its length and a flag.
+/// Prefixes a message with the gRPC compression flag and length.
 fn framed(message: &[u8]) -> Bytes {
     let mut data = BytesMut::new();
     data.put_u8(0);
@@ -209,7 +202,8 @@ where
                 Ok(answer) => answer,
                 Err(error) => return Ok(Status::unavailable(error.to_string()).into_http()),
             };
-            // Streams pass as they are: whoever changes a sealed byte is found out by its seal.
+            // Streams are forwarded unchanged, because authenticated encryption would expose any
+            // modified byte.
             if path.ends_with("/ReadBundle") || path.ends_with("/Watch") {
                 return Ok(answer);
             }
@@ -218,7 +212,7 @@ where
                 Ok(whole) => whole,
                 Err(status) => return Ok(status.into_http()),
             };
-            // A message stands behind its length and a flag.
+            // Skip the five-byte gRPC frame header.
             if let Some(message) = whole.data.as_ref().and_then(|data| data.get(5..))
                 && let Some(lied) = lie.lock().expect("no lie panicked")(&path, message)
             {
@@ -229,7 +223,7 @@ where
     }
 }
 
-/// An answer of one message, read to its end.
+/// A fully buffered body that holds one gRPC message.
 struct Whole {
     data: Option<Bytes>,
     trailers: Option<http::HeaderMap>,

@@ -1,6 +1,8 @@
-//! The harness of the tests of the whole: fleets of real processes on free loopback ports with
-//! certificates of their own, clients of every role, sealed bundles for raw protocol tests, and
-//! waits for facts. It holds no test; those are in `it/`, by area.
+//! Harness for the end-to-end tests.
+//!
+//! It provides fleets of real processes on free loopback ports with their own certificates, clients
+//! for every role, encrypted bundles for raw protocol tests, and polling helpers. The tests
+//! themselves are in `it/`, grouped by area.
 
 pub mod agent;
 pub mod binary;

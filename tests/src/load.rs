@@ -1,5 +1,7 @@
-//! A fleet under honest and hostile load at the same time: whether it goes on committing, and what
-//! memory and files it takes. Nodes, honest and hostile clients each have a host of their own.
+//! Load test with legitimate and hostile clients at the same time. It checks that commits keep
+//! succeeding, and measures the coordinators' memory use and open files.
+//!
+//! Each node, the legitimate clients and the hostile clients run on separate simulated hosts.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,35 +19,32 @@ use crate::netns::Net;
 use crate::raw::RawCluster;
 use crate::sealed::Content;
 
-/// What a coordinator may hold, in bytes: the limit that the project sets itself.
+/// The project's memory limit for a coordinator, in bytes.
 pub const MEMORY_MAX: u64 = 256 << 20;
-/// What one commit may take, whatever else goes on. For optimised programs.
+/// Maximum commit latency under any load, for optimized builds.
 pub const COMMIT_MAX: Duration = Duration::from_secs(3);
-/// The host of honest clients.
+/// Host number of the legitimate clients.
 const HONEST: u8 = 4;
-/// The host of hostile ones.
+/// Host number of the hostile clients.
 const HOSTILE: u8 = 5;
-/// Between two looks at the nodes.
+/// Interval between resource samples.
 const LOOKS_EVERY: Duration = Duration::from_millis(500);
-/// Between two commits of one honest client.
+/// Delay between a legitimate client's commits.
 const PACE: Duration = Duration::from_millis(100);
-/// What slow readers read: more than any window.
+/// Size of the data that slow readers request. It exceeds any flow-control window.
 const BIG_BYTES: usize = 24 << 20;
 
-/// What a process holds at one moment.
+/// A sample of a process's resource usage.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub struct Holds {
     /// Resident memory, in bytes.
     pub memory: u64,
-    /// Open files, sockets included.
+    /// Number of open files, including sockets.
     pub files: usize,
 }
 
 impl Holds {
-    /// Of a process that runs.
-    ///
-    /// # Panics
-    /// When it does not.
+    /// Samples a process. Panics if it is not running.
     #[must_use]
     pub fn of(process: u32) -> Self {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
@@ -56,52 +55,50 @@ impl Holds {
     }
 }
 
-/// How hard, how long.
+/// Intensity and duration of a load test.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// With hostile clients.
+    /// Duration of the hostile load.
     pub lasts: Duration,
-    /// Connections of the crowd.
+    /// Number of connections that only send permitted requests.
     pub crowd: usize,
-    /// Whether each look is told on standard error.
+    /// Whether to print each sample on standard error.
     pub tell: bool,
 }
 
-/// What came of it.
+/// Results of a load test.
 #[derive(Debug, Default)]
 pub struct Report {
-    /// Points that were acknowledged meanwhile.
+    /// Number of commits acknowledged during the test.
     pub commits: usize,
-    /// The longest that one of them took.
+    /// Highest commit latency.
     pub longest: Duration,
-    /// Commits that were refused or given up.
+    /// Errors of commits that were rejected or timed out.
     pub failed: Vec<String>,
-    /// Of each node before, at every look, and after.
+    /// Resource usage of each node.
     pub nodes: [NodeHeld; 3],
 }
 
-/// What a node held over time.
+/// A node's resource usage over time.
 #[derive(Debug, Default, Clone)]
 pub struct NodeHeld {
-    /// Before anybody was hostile.
+    /// Sample from before the hostile load.
     pub before: Holds,
-    /// Meanwhile.
+    /// Samples from during the hostile load.
     pub looks: Vec<Holds>,
-    /// When all of them had gone.
+    /// Sample from after all hostile clients have disconnected.
     pub after: Holds,
 }
 
 impl NodeHeld {
-    /// The most memory at one moment, in bytes.
+    /// Returns the peak memory use, in bytes.
     #[must_use]
     pub fn peak(&self) -> u64 {
         self.looks.iter().map(|look| look.memory).max().unwrap_or_default()
     }
 
-    /// Median memory and files of a part of the time, in tenths of it.
-    ///
-    /// # Panics
-    /// When there were no looks.
+    /// Returns the median memory use and file count over a part of the run, given in tenths. Panics
+    /// if that part has no samples.
     #[must_use]
     pub fn median(&self, tenths: std::ops::Range<usize>) -> Holds {
         let count = self.looks.len();
@@ -118,10 +115,8 @@ impl NodeHeld {
     }
 }
 
-/// Runs a fleet with honest and hostile clients.
-///
-/// # Panics
-/// When the fleet cannot be run, or a node ends by itself.
+/// Runs a fleet with legitimate and hostile clients. Panics if the fleet cannot start or a node
+/// exits.
 #[must_use]
 pub fn run(options: Options) -> Report {
     let net = Arc::new(Net::make(HOSTILE).expect("network namespaces are permitted"));
@@ -137,7 +132,7 @@ pub fn run(options: Options) -> Report {
 }
 
 async fn run_with(fleet: &mut Fleet, enemies: &tokio::runtime::Handle, options: Options) -> Report {
-    // Whose agent has been taken over, and holds something big.
+    // A cluster with a compromised agent and a large backup.
     let mut taken = RawCluster::register(fleet, "taken-over").await;
     let mut noise = vec![0; BIG_BYTES / 2];
     let contents = ["one", "two"].map(|name| {
@@ -152,7 +147,7 @@ async fn run_with(fleet: &mut Fleet, enemies: &tokio::runtime::Handle, options: 
     let tally = Arc::new(Tally::default());
     let mut writers = Vec::new();
     for number in 0..3 {
-        // As patient as agents are.
+        // Use the same retry policy as agents.
         let policy = RetryPolicy::default();
         let register = Register::create(fleet, &format!("honest-{number}"), policy).await;
         writers.push(tokio::spawn(write(register, tally.clone())));
@@ -208,7 +203,7 @@ fn at(node: u64) -> usize {
     usize::try_from(node).expect("three nodes") - 1
 }
 
-/// Everybody at once, on all nodes.
+/// Starts every kind of hostile client against every node.
 fn attacks(
     fleet: &Fleet,
     taken: &RawCluster,
@@ -240,7 +235,7 @@ fn attacks(
     attacks
 }
 
-/// What honest clients saw.
+/// State and results shared by the legitimate clients.
 #[derive(Default)]
 struct Tally {
     count: AtomicBool,
@@ -260,7 +255,7 @@ struct Written {
     failed: Vec<String>,
 }
 
-/// Commits small points, one of four with new content, as an agent does.
+/// Commits small backups as an agent does. Every fourth one has new content.
 async fn write(register: Register, tally: Arc<Tally>) {
     let mut head = register.raw.head.clone().expect("there is a first point");
     let mut number = 0_u64;
@@ -280,7 +275,7 @@ async fn write(register: Register, tally: Arc<Tally>) {
                 head = done.point.expect("a commit answers with the point");
             }
             Err(error) => {
-                // What became of it is not known, and nobody may build on it.
+                // The commit's outcome is unknown, so no later commit can build on it.
                 tally.lock().failed.push(format!("{}: {error}", error.code()));
                 return;
             }

@@ -1,5 +1,5 @@
-//! Reads the JSON logs that servers write: what a test claims about the inside of a server is
-//! shown by the server's own events.
+//! Reads servers' JSON logs, so that tests can verify internal behavior through the servers' own
+//! events.
 
 use std::path::{Path, PathBuf};
 
@@ -10,22 +10,22 @@ use serde_json::Value;
 pub struct Event(Value);
 
 impl Event {
-    /// The event's stable name; empty for a line that has none.
+    /// Returns the event's stable name, or an empty string if it has none.
     #[must_use]
     pub fn name(&self) -> &str {
         self.0["event"].as_str().unwrap_or("")
     }
-    /// Whether this is the event, told by its name or by its message.
+    /// Returns whether the event's name or message equals `name`.
     #[must_use]
     pub fn is(&self, name: &str) -> bool {
         self.name() == name || self.field("message") == name
     }
-    /// `ERROR`, `WARN`, `INFO` or `DEBUG`.
+    /// Returns `ERROR`, `WARN`, `INFO` or `DEBUG`.
     #[must_use]
     pub fn level(&self) -> &str {
         self.0["level"].as_str().unwrap_or("")
     }
-    /// A field, numbers as text.
+    /// Returns a field as text, or an empty string if it is missing.
     #[must_use]
     pub fn field(&self, name: &str) -> String {
         match &self.0[name] {
@@ -34,7 +34,7 @@ impl Event {
             other => other.to_string(),
         }
     }
-    /// The whole line.
+    /// Returns the entire line as JSON.
     #[must_use]
     pub fn line(&self) -> String {
         self.0.to_string()
@@ -46,41 +46,38 @@ impl Event {
 pub struct Log(PathBuf);
 
 impl Log {
-    /// The log at this path; it need not be there yet.
+    /// Creates a reader for the log at `path`, which need not exist yet.
     #[must_use]
     pub fn at(path: &Path) -> Self {
         Self(path.to_owned())
     }
 
-    /// Everything in it, as text.
+    /// Returns the log's contents.
     #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.0).unwrap_or_default()).into_owned()
     }
 
-    /// All events. A line that is only half written is left out.
+    /// Returns all events, skipping partially written lines.
     #[must_use]
     pub fn events(&self) -> Vec<Event> {
         self.text().lines().filter_map(|line| serde_json::from_str(line).ok().map(Event)).collect()
     }
 
-    /// The events of this name.
+    /// Returns the events with this name.
     #[must_use]
     pub fn named(&self, name: &str) -> Vec<Event> {
         self.events().into_iter().filter(|event| event.name() == name).collect()
     }
 
-    /// Waits for an event of this name of which `is` holds.
-    ///
-    /// # Panics
-    /// When it does not come.
+    /// Waits for an event with this name that satisfies `is`. Panics on a timeout.
     pub async fn wait_for(&self, name: &str, is: impl Fn(&Event) -> bool) -> Event {
         let what = format!("event {name} in {}", self.0.display());
         crate::wait::until(&what, async || self.named(name).into_iter().find(|event| is(event)))
             .await
     }
 
-    /// The last lines, for a message.
+    /// Returns the last lines, for use in failure messages.
     #[must_use]
     pub fn tail(&self) -> String {
         let text = self.text();

@@ -1,6 +1,8 @@
-//! Machines that a page sets up from nothing, each a directory that stands for its root. What people
-//! type is run as it is written, but for the places: addresses are ports on loopback here, and paths
-//! lie below the machine's directory.
+//! Runs the commands of an installation guide on simulated machines, each of which is a directory
+//! that acts as its root.
+//!
+//! Commands run as written, except that addresses become loopback ports and paths move under the
+//! machine's directory.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::{Path, PathBuf};
@@ -9,7 +11,7 @@ use std::process::Command;
 use crate::cli::{Cli, forget_settings};
 use crate::runbook::{Block, blocks, kill, tools, units};
 
-/// Copies between these machines: `scp [-r] FROM TO`, where one is `root@MACHINE:PATH`.
+/// Fake `scp [-r] FROM TO` for the simulated machines, where one operand is `root@MACHINE:PATH`.
 const SCP: &str = r#"#!/usr/bin/env bash
 set -euo pipefail
 place() {
@@ -24,27 +26,24 @@ if [ "$1" = -r ]; then options=(-r); shift; fi
 exec cp "${options[@]}" -- "$(place "$1")" "$(place "$2")"
 "#;
 
-/// `ssh root@MACHINE COMMAND`, whose paths lie on that machine.
+/// Fake `ssh root@MACHINE COMMAND`, which resolves absolute paths on that machine.
 const SSH: &str = r#"#!/usr/bin/env bash
 set -euo pipefail
 machine=$MACHINES/${1#root@}; shift
 exec "${@/#\//$machine/}"
 "#;
 
-/// A page that begins with empty machines, and the machine of who reads it.
+/// A documentation page being executed on initially empty machines and the reader's workstation.
 pub struct Machines {
     page: String,
     root: PathBuf,
     blocks: std::vec::IntoIter<Block>,
-    /// What the page writes, and what it is here.
+    /// Substitutions, as pairs of the text in the page and its replacement.
     places: Vec<(String, String)>,
 }
 
 impl Machines {
-    /// Opens a page below `docs`, with its machines below `root`.
-    ///
-    /// # Panics
-    /// When the page cannot be read.
+    /// Opens a page under `docs`, with its machines under `root`.
     #[must_use]
     pub fn follow(page: &str, root: &Path) -> Self {
         let path = crate::binary::workspace().join("docs").join(page);
@@ -63,32 +62,32 @@ impl Machines {
         Self { page, root, blocks: blocks.into_iter(), places: Vec::new() }
     }
 
-    /// From now on `written` means `here`.
+    /// Replaces `written` with `here` in all later commands.
     pub fn place(&mut self, written: &str, here: &str) {
         self.places.retain(|(before, _)| before != written);
         self.places.push((written.to_owned(), here.to_owned()));
     }
 
-    /// The directory that stands for the root of a machine, or for the home of the reader (`home`).
+    /// Returns a machine's root directory. The name `home` selects the reader's home directory.
     #[must_use]
     pub fn root_of(&self, machine: &str) -> PathBuf {
         self.root.join(machine)
     }
 
-    /// Runs the next commands of the page where the reader works.
+    /// Runs the page's next command block on the reader's workstation.
     pub async fn at_home(&mut self) -> String {
         let block = self.take();
         let home = self.root_of("home");
         self.run(&block, &home, &home).await
     }
 
-    /// Runs the next commands of the page as root of a machine.
+    /// Runs the page's next command block as root on a machine.
     pub async fn on(&mut self, machine: &str) -> String {
         let block = self.take();
         self.again_on(&block, machine).await
     }
 
-    /// Runs commands that the page says to give once more on another machine.
+    /// Runs a block on a machine, for steps that the page says to repeat.
     pub async fn again_on(&mut self, block: &Block, machine: &str) -> String {
         let root = self.root_of(machine);
         let mut here = block.clone();
@@ -96,10 +95,7 @@ impl Machines {
         self.run(&here, &root, &root.join("root")).await
     }
 
-    /// The next commands.
-    ///
-    /// # Panics
-    /// When the page has no more.
+    /// Returns the next command block. Panics if there is none.
     #[must_use]
     pub fn take(&mut self) -> Block {
         self.blocks.next().unwrap_or_else(|| panic!("{} has no commands left", self.page))
@@ -129,10 +125,7 @@ impl Machines {
         printed
     }
 
-    /// Says that the page was followed to its end.
-    ///
-    /// # Panics
-    /// When commands of it were not run.
+    /// Asserts that all of the page's command blocks were run.
     pub fn finish(&self) {
         let left: Vec<usize> = self.blocks.as_slice().iter().map(|block| block.line).collect();
         assert!(left.is_empty(), "{}: the commands in lines {left:?} were not run", self.page);

@@ -1,33 +1,21 @@
-//! Asks a coordinator's `/metrics`, as Prometheus does.
+//! Scrapes a coordinator's `/metrics` endpoint, as Prometheus does.
 
 use tokio::io::{AsyncReadExt, AsyncWriteExt};
 use tokio::net::TcpStream;
 
-/// The page, without its HTTP header.
-///
-/// # Panics
-/// When nobody answers or the answer is not 200.
+/// Returns the body of `/metrics`. Panics if the request fails or the status is not 200.
 pub async fn scrape(address: &str) -> String {
     get(address, "/metrics").await.expect("the metrics address answers")
 }
 
-/// What stands at a path of a metrics address, without its HTTP header.
-///
-/// # Errors
-/// When nobody answers.
-///
-/// # Panics
-/// When the answer is not 200.
+/// Returns the response body for a path on a metrics address. Panics if the status is not 200.
 pub async fn get(address: &str, path: &str) -> std::io::Result<String> {
     let answer = answer(address, path).await?;
     assert!(answer.starts_with("HTTP/1.1 200"), "{answer}");
     Ok(answer.split_once("\r\n\r\n").map_or("", |(_, body)| body).to_owned())
 }
 
-/// The whole answer, whatever it is.
-///
-/// # Errors
-/// When nobody answers.
+/// Returns the raw HTTP response, whatever its status.
 pub async fn answer(address: &str, path: &str) -> std::io::Result<String> {
     let mut stream = TcpStream::connect(address).await?;
     let request = format!("GET {path} HTTP/1.1\r\nHost: {address}\r\nConnection: close\r\n\r\n");
@@ -37,10 +25,8 @@ pub async fn answer(address: &str, path: &str) -> std::io::Result<String> {
     Ok(answer)
 }
 
-/// One value of the page, by its name and labels as they stand there; `None` where it does not.
-///
-/// # Panics
-/// As [`scrape`].
+/// Returns the value of the series with exactly this name and labels, or `None` if it is absent.
+/// Panics like [`scrape`].
 pub async fn value(address: &str, name: &str) -> Option<f64> {
     let page = scrape(address).await;
     let line = page.lines().find_map(|line| line.strip_prefix(name)?.strip_prefix(' '));

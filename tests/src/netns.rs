@@ -1,6 +1,7 @@
-//! Hosts with addresses of their own: network namespaces on a bridge, which is in a namespace too,
-//! so that the machine's own network is not touched. Needs root; where that is missing the test
-//! says that it was skipped.
+//! Simulated hosts with their own IP addresses, built from network namespaces on a bridge.
+//!
+//! The bridge has its own namespace, so the machine's network is not affected. This requires root.
+//! Without it, tests report that they were skipped.
 
 use std::fmt::Write as _;
 use std::fs::File;
@@ -12,14 +13,14 @@ use std::sync::atomic::{AtomicU32, Ordering};
 use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use tokio::runtime::Runtime;
 
-/// Some hosts on one wire; taken away on drop.
+/// A set of hosts on one bridge. The namespaces are deleted on drop.
 #[derive(Debug)]
 pub struct Net {
     prefix: String,
     hosts: u8,
 }
 
-/// Runs `ip` with these words; whether it succeeded.
+/// Runs `ip` with whitespace-separated arguments, and returns whether it succeeded.
 fn ip(words: &str) -> bool {
     let run = Command::new("ip")
         .args(words.split_whitespace())
@@ -31,7 +32,8 @@ fn ip(words: &str) -> bool {
 }
 
 impl Net {
-    /// Makes so many hosts, numbered from 1. `None` when that is not permitted, or there is no `ip`.
+    /// Creates `hosts` hosts, numbered from 1. Returns `None` if that is not permitted or `ip` is
+    /// missing.
     #[must_use]
     pub fn make(hosts: u8) -> Option<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
@@ -62,30 +64,24 @@ impl Net {
         format!("{}-wire", self.prefix)
     }
 
-    /// The namespace of a host.
+    /// Returns the name of a host's namespace.
     #[must_use]
     pub fn host(&self, number: u8) -> String {
         format!("{}-{number}", self.prefix)
     }
 
-    /// The address of a host.
+    /// Returns a host's IP address.
     #[must_use]
     pub fn ip_of(number: u8) -> String {
         format!("10.77.0.{number}")
     }
 
-    /// Takes a host off the wire: nothing comes in or goes out, and nobody is told.
-    ///
-    /// # Panics
-    /// When that fails.
+    /// Disconnects a host from the bridge. Its traffic is silently dropped in both directions.
     pub fn cut(&self, number: u8) {
         assert!(ip(&format!("-n {} link set port{number} down", self.wire())), "host {number}");
     }
 
-    /// Puts it back.
-    ///
-    /// # Panics
-    /// When that fails.
+    /// Reconnects a host to the bridge.
     pub fn mend(&self, number: u8) {
         assert!(ip(&format!("-n {} link set port{number} up", self.wire())), "host {number}");
     }
@@ -99,11 +95,8 @@ impl Net {
         }
     }
 
-    /// A runtime whose tasks open their sockets on this host. What is given to its `block_on` itself
-    /// is no task.
-    ///
-    /// # Panics
-    /// When there is none to be had.
+    /// Returns a runtime whose tasks open their sockets on this host. This does not apply to the
+    /// future passed to `block_on`, which is not a task.
     #[must_use]
     pub fn runtime(&self, number: u8) -> Runtime {
         tokio::runtime::Builder::new_multi_thread()
@@ -114,10 +107,7 @@ impl Net {
             .expect("a runtime")
     }
 
-    /// Does this on a host, and waits for it.
-    ///
-    /// # Panics
-    /// When it does, or when the host cannot be entered.
+    /// Runs `work` on a host and waits for the result. Propagates any panic.
     pub fn on_host<T: Send + 'static, F: Future<Output = T>>(
         &self,
         number: u8,
@@ -131,11 +121,10 @@ impl Net {
         thread.join().unwrap_or_else(|why| std::panic::resume_unwind(why))
     }
 
-    /// Makes hosts deaf: of each pair the second hears nothing of the first. What was so before is
-    /// not any more.
+    /// Installs one-way partitions, replacing any earlier ones. In each pair, the second host drops
+    /// all packets from the first.
     ///
-    /// # Errors
-    /// In words why there is no packet filter here.
+    /// Returns an error if no packet filter is available.
     pub fn try_separate(&self, pairs: &[(u8, u8)]) -> Result<(), String> {
         (1..=self.hosts).try_for_each(|host| {
             let silent = pairs.iter().filter(|(_, deaf)| *deaf == host);
@@ -158,7 +147,7 @@ impl Net {
             .spawn()
             .map_err(|error| format!("ip cannot be run: {error}"))?;
         let mut input = nft.stdin.take().expect("it is piped");
-        // A program that ends before it has read all says why itself.
+        // If `nft` exits before reading all input, its standard error explains why.
         let _ = input.write_all(rules.as_bytes());
         drop(input);
         let done = nft.wait_with_output().map_err(|error| error.to_string())?;
@@ -166,10 +155,7 @@ impl Net {
         if done.status.success() { Ok(()) } else { Err(format!("nft: {words}")) }
     }
 
-    /// [`Net::try_separate`] where it must be possible.
-    ///
-    /// # Panics
-    /// When it is not.
+    /// Like [`Net::try_separate`], but panics on failure.
     pub fn separate(&self, pairs: &[(u8, u8)]) {
         self.try_separate(pairs).unwrap_or_else(|why| panic!("{why}"));
     }

@@ -1,5 +1,8 @@
-//! A NeuVector in a real API server: the objects of its chart, and a loop that does for its Deployment what the
-//! controller manager and a kubelet would. Behind all of its pods is one controller of the package `counterpart`.
+//! A simulated NeuVector installation on a real API server.
+//!
+//! It consists of the Helm chart's objects and a reconcile loop that plays the controller manager
+//! and kubelet for the Deployment. One fake NeuVector controller, from the `counterpart` package,
+//! backs all pods.
 
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
@@ -17,13 +20,13 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::KubeServer;
 use crate::wait::until_so;
 
-/// Where its Secrets are.
+/// API path of the Secrets in NeuVector's namespace.
 pub const SECRETS: &str = "/api/v1/namespaces/neuvector/secrets";
-/// Its store Secret.
+/// API path of the store Secret.
 pub const STORE_SECRET: &str = "/api/v1/namespaces/neuvector/secrets/neuvector-store-secret";
-/// Where its custom resources are.
+/// API path of NeuVector's custom resources.
 pub const RULES: &str = "/apis/neuvector.com/v1/nvclustersecurityrules";
-/// Their definition.
+/// API path of their CRD.
 pub const DEFINITION: &str =
     "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/nvclustersecurityrules.neuvector.com";
 /// The password of `admin` in a new installation.
@@ -32,17 +35,17 @@ const PODS: &str = "/api/v1/namespaces/neuvector/pods";
 const DEPLOYMENT: &str = "/apis/apps/v1/namespaces/neuvector/deployments/neuvector-controller-pod";
 const NAME: &str = "neuvector-controller-pod";
 
-/// What controllers that start next are like.
+/// Configuration for the next start of the controllers.
 pub struct Next {
-    /// What they begin with, once; else their volume, or nothing.
+    /// Initial state, used once. If `None`, the controllers start from their volume, or empty.
     pub state: Option<State>,
-    /// The directory of their volume's files.
+    /// Directory that holds the volume's files.
     pub volume: Option<PathBuf>,
-    /// As `v5.6.0`.
+    /// NeuVector version, such as `v5.6.0`.
     pub version: String,
-    /// Whether their pods do not get ready.
+    /// Whether the pods fail to become ready.
     pub fails: bool,
-    /// What goes wrong in them, once.
+    /// Faults to inject, used once.
     pub faults: Vec<Fault>,
 }
 
@@ -55,15 +58,15 @@ struct Node {
     starts: AtomicUsize,
 }
 
-/// One that runs until this is dropped.
+/// A simulated installation that runs until it is dropped.
 pub struct NeuVector {
-    /// Its cluster.
+    /// The cluster's API server.
     pub server: Arc<KubeServer>,
     node: Arc<Node>,
     _loop: AbortOnDropHandle<()>,
 }
 
-/// A Secret of its namespace.
+/// Builds a Secret for NeuVector's namespace.
 #[must_use]
 pub fn secret<'e>(name: &str, entries: impl IntoIterator<Item = (String, &'e [u8])>) -> Value {
     let data: Map<_, _> = entries
@@ -73,7 +76,7 @@ pub fn secret<'e>(name: &str, entries: impl IntoIterator<Item = (String, &'e [u8
     json!({"apiVersion": "v1", "kind": "Secret", "metadata": {"name": name}, "data": data})
 }
 
-/// A custom resource.
+/// Builds an `NvClusterSecurityRule` custom resource.
 #[must_use]
 pub fn rule(name: &str, port: u16) -> Value {
     json!({"apiVersion": "neuvector.com/v1", "kind": "NvClusterSecurityRule", "metadata": {"name": name},
@@ -81,10 +84,8 @@ pub fn rule(name: &str, port: u16) -> Value {
 }
 
 impl NeuVector {
-    /// Installs one in a new cluster; `None`, said aloud, where there is no API server.
-    ///
-    /// # Panics
-    /// When the server refuses.
+    /// Installs NeuVector in a new cluster. Reports the test as skipped and returns `None` if no
+    /// API server is available.
     pub async fn install(test: &str, state: State) -> Option<Self> {
         let directory = tempfile::tempdir().expect("a directory can be made").keep();
         let server = Arc::new(KubeServer::start(test, &directory).await?);
@@ -134,33 +135,31 @@ impl NeuVector {
         Some(installed)
     }
 
-    /// The controller that runs. None is replaced while this is held.
-    ///
-    /// # Panics
-    /// When none runs.
+    /// Returns the running controller, which cannot be replaced while the guard is held. Panics if
+    /// none is running.
     pub async fn controller(&self) -> RwLockReadGuard<'_, Controller> {
         RwLockReadGuard::map(self.node.controller.read().await, |runs| {
             runs.as_ref().expect("one runs")
         })
     }
 
-    /// Says what controllers that start next are like.
+    /// Changes the configuration for the next start of the controllers.
     pub fn next(&self, change: impl FnOnce(&mut Next)) {
         change(&mut self.node.next());
     }
 
-    /// How often controllers have started without any before them.
+    /// Returns the number of cold starts, in which no controller was already running.
     #[must_use]
     pub fn starts(&self) -> usize {
         self.node.starts.load(Ordering::SeqCst)
     }
 
-    /// Waits until they have done so this often, and are ready.
+    /// Waits until the controllers have completed `starts` cold starts and are ready.
     pub async fn await_start(&self, starts: usize) {
         until_so("the controllers are ready", async || self.starts() >= starts).await;
     }
 
-    /// Wants so many pods, and waits until there are none or they are ready.
+    /// Scales the Deployment, and waits until the pods are gone or ready.
     pub async fn scale(&self, replicas: u64) {
         let starts = self.starts();
         self.node.scale(replicas).await;
@@ -178,12 +177,12 @@ impl NeuVector {
         self.node.delete_pods().await;
     }
 
-    /// What its store Secret has.
+    /// Returns the keys in the store Secret.
     pub async fn keys(&self) -> Keys {
         self.node.keys().await.unwrap_or_default()
     }
 
-    /// Replaces all that its store Secret has, and waits until the controller has heard of it.
+    /// Replaces the contents of the store Secret and passes the keys to the controller.
     pub async fn put_keys(&self, keys: &Keys) {
         let entries = keys.iter().map(|(number, key)| (number.to_string(), &key[..]));
         let new = secret("neuvector-store-secret", entries);
@@ -198,10 +197,7 @@ impl NeuVector {
             .for_each(|controller| controller.set_keys(keys.clone()));
     }
 
-    /// Makes an API key, and a file with it.
-    ///
-    /// # Panics
-    /// When the file cannot be written.
+    /// Creates an API key, writes it to a file, and returns the path.
     pub async fn key_file(&self, name: &str, role: &str) -> PathBuf {
         let path = self.server.directory().join(format!("{name}.key"));
         std::fs::write(&path, self.controller().await.add_api_key(name, role) + "\n")
@@ -209,19 +205,19 @@ impl NeuVector {
         path
     }
 
-    /// Whether admission control is still there after a rolling restart.
+    /// Returns whether admission control is still available after a rolling restart.
     pub async fn outlives_a_restart(&self) -> bool {
         self.controller().await.restart().await;
         tokio::net::TcpStream::connect((self.node.ip, 20443)).await.is_ok()
     }
 
-    /// The kubeconfig of who may do everything.
+    /// Returns the path of the admin's kubeconfig.
     #[must_use]
     pub fn admin(&self) -> PathBuf {
         self.server.kubeconfig("admin")
     }
 
-    /// A place for the test's files.
+    /// Returns a directory for the test's files.
     #[must_use]
     pub fn directory(&self) -> &Path {
         self.server.directory()
@@ -295,7 +291,7 @@ impl Node {
                 "spec": {"nodeName": name, "containers": [container]}});
             self.server.create(PODS, &pod).await;
         }
-        // The trap: who finds no Secret makes one.
+        // Reproduce NeuVector's pitfall: a controller that finds no store Secret creates a new one.
         if self.keys().await.is_none() {
             let key: Vec<u8> = (0..32).map(|_| fastrand::u8(..)).collect();
             let entries = [("1".to_owned(), &key[..]), ("resetByNV".to_owned(), b"true")];
@@ -318,7 +314,7 @@ impl Node {
         for name in &names {
             let status = json!({"apiVersion": "v1", "kind": "Pod", "metadata": {"name": name},
                 "status": {"podIP": self.ip, "conditions": [{"type": "Ready", "status": "True"}]}});
-            // It may be deleted already.
+            // The pod may have been deleted already.
             let _ = self
                 .server
                 .ask(

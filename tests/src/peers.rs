@@ -1,5 +1,7 @@
-//! Programs of Kubernetes that the tests talk to: found or built by `tests/peers/find`, which says in
-//! what order; and Vault, Consul and MinIO, as `tests/peers/servers` installs them. Nothing stands in for them.
+//! Locates the real third-party programs that the tests use.
+//!
+//! `tests/peers/find` finds or builds the Kubernetes components and documents its search order.
+//! `tests/peers/servers` installs Vault, Consul and MinIO. None of them is mocked.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -8,7 +10,7 @@ use std::sync::{Mutex, PoisonError};
 
 use crate::binary::workspace;
 
-/// What a server with its controllers takes.
+/// The programs required for an API server with controllers.
 const ALL: [&str; 3] = ["etcd", "kube-apiserver", "kube-controller-manager"];
 
 fn find(arguments: &[&str]) -> Result<String, String> {
@@ -26,18 +28,14 @@ fn script(path: &str, arguments: &[&str]) -> Result<String, String> {
     Err(String::from_utf8_lossy(&found.stderr).trim().to_owned())
 }
 
-/// Whether all of them can be had: there already, or a Go is here that can build them. Builds nothing.
-///
-/// # Errors
-/// In words why not.
+/// Checks that all Kubernetes components exist or that a Go toolchain can build them. Does not
+/// build anything.
 pub fn available() -> Result<(), String> {
     find(&[&["--try"][..], &ALL].concat()).map(drop)
 }
 
-/// Finds all that a server takes, and builds what is missing: some minutes, once on a machine.
-///
-/// # Errors
-/// In words why they cannot be had here.
+/// Finds all Kubernetes components and builds any missing ones, which takes a few minutes once per
+/// machine.
 pub fn prepare() -> Result<(), String> {
     ALL.into_iter().try_for_each(|name| program(name).map(drop))
 }
@@ -48,15 +46,12 @@ fn program(name: &'static str) -> Result<PathBuf, String> {
     found.entry(name).or_insert_with(|| find(&[name]).map(PathBuf::from)).clone()
 }
 
-/// The command that runs one of them for as long as its standard input is open.
-///
-/// # Errors
-/// In words why it cannot be had here.
+/// Returns a command that runs a Kubernetes component until its standard input closes.
 pub fn command(name: &'static str) -> Result<Command, String> {
     Ok(tied(&program(name)?))
 }
 
-/// The command that runs any program for as long as its standard input is open.
+/// Returns a command that runs any program until its standard input closes.
 #[must_use]
 pub fn tied(program: &Path) -> Command {
     let mut command = Command::new(workspace().join("tests/peers/run"));
@@ -64,10 +59,7 @@ pub fn tied(program: &Path) -> Command {
     command
 }
 
-/// Where this version of Vault, Consul or MinIO is.
-///
-/// # Errors
-/// In words what to do where it is not.
+/// Returns the path of a version of Vault, Consul or MinIO. The error explains how to install it.
 pub fn server(name: &str, version: &str) -> Result<PathBuf, String> {
     let home = || std::env::home_dir().unwrap_or_default().join(".cache/strongroom-tools");
     let tools = std::env::var_os("STRONGROOM_TOOLS").map_or_else(home, PathBuf::from);
@@ -78,18 +70,12 @@ pub fn server(name: &str, version: &str) -> Result<PathBuf, String> {
         .ok_or(format!("{name} {version} is missing: tests/peers/servers installs it"))
 }
 
-/// Whether the example clients can be made ready here.
-///
-/// # Errors
-/// In words why not.
+/// Checks that the example clients can be built on this machine.
 pub fn clients_available() -> Result<(), String> {
     script("tests/peers/clients", &["--try"]).map(drop)
 }
 
-/// What runs the example client in `python` or `go`; made ready once on a machine.
-///
-/// # Errors
-/// In words why it cannot be had here.
+/// Returns the launcher for the `python` or `go` example client, which is built once per machine.
 pub fn client(language: &str) -> Result<PathBuf, String> {
     script("tests/peers/clients", &[language]).map(PathBuf::from)
 }

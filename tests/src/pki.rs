@@ -1,5 +1,5 @@
-//! A certificate authority per fleet and a certificate per party, as PEM files: the same shape
-//! as an operator makes, with one authority directly over all parties.
+//! Test PKI: one CA per fleet and one certificate per principal, as PEM files. The layout matches a
+//! user-made PKI in which a single CA signs all principals directly.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use rcgen::{
     Issuer, KeyPair, KeyUsagePurpose, NameConstraints,
 };
 
-/// A fleet's authority.
+/// A fleet's CA.
 pub struct Pki {
     directory: PathBuf,
     fleet: FleetId,
@@ -20,10 +20,7 @@ pub struct Pki {
 }
 
 impl Pki {
-    /// Makes an authority with its files in `directory`.
-    ///
-    /// # Panics
-    /// When files cannot be written.
+    /// Creates a CA with its files in `directory`.
     #[must_use]
     pub fn create(directory: &Path, fleet: FleetId) -> Self {
         std::fs::create_dir_all(directory).expect("a directory can be made");
@@ -34,25 +31,19 @@ impl Pki {
         Self { directory: directory.to_owned(), fleet, key, authority }
     }
 
-    /// The authority's certificate.
+    /// Returns the path of the CA certificate.
     #[must_use]
     pub fn ca(&self) -> PathBuf {
         self.directory.join("ca.pem")
     }
 
-    /// Makes a party's certificate, in files called `name`.
-    ///
-    /// # Panics
-    /// When files cannot be written.
+    /// Issues a certificate for a principal, in files named after `name`.
     #[must_use]
     pub fn issue(&self, name: &str, party: proto::identity::Party) -> TlsFiles {
         self.issue_identity(name, &Identity { fleet: self.fleet, party })
     }
 
-    /// The same for any identity, also of a fleet that this authority is not of.
-    ///
-    /// # Panics
-    /// When files cannot be written.
+    /// Issues a certificate for any identity, including one from a different fleet.
     #[must_use]
     pub fn issue_identity(&self, name: &str, identity: &Identity) -> TlsFiles {
         let files = TlsFiles {

@@ -1,6 +1,8 @@
-//! Crash points of real programs: each is killed before one of its durable steps after the other, and
-//! looked at. What the simulated disk does at every step of a coordinator's storage, this does to the
-//! whole product as it is shipped (`docs/proof.md`).
+//! Crash-point tests on real processes: kills a program before each of its durable steps in turn,
+//! and checks the result.
+//!
+//! The simulated disk does this for a coordinator's storage. This module does it for the whole
+//! product as shipped (`docs/proof.md`).
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -15,14 +17,14 @@ use crate::tree::{Tree, assert_same};
 use crate::wait::until_so;
 use crate::{Agent, Cli, Fleet, Settings};
 
-/// How often a program was killed where.
+/// Counts how often a program was killed before each step.
 #[derive(Debug, Clone, Default)]
 pub struct Tally {
-    /// The program, as people call it.
+    /// Human-readable name of the program.
     pub program: String,
-    /// Durable steps that it goes through.
+    /// Number of durable steps that the program performs.
     pub steps: u64,
-    /// Runs that were killed, by what was about to be done.
+    /// Number of killed runs, keyed by the step that was about to run.
     pub killed: BTreeMap<String, u64>,
 }
 
@@ -31,14 +33,14 @@ impl Tally {
         Self { program: program.to_owned(), ..Self::default() }
     }
 
-    /// Runs that were killed.
+    /// Returns the total number of killed runs.
     #[must_use]
     pub fn runs(&self) -> u64 {
         self.killed.values().sum()
     }
 }
 
-/// The tallies as a table for `docs/proof.md`.
+/// Formats the tallies as a table for `docs/proof.md`.
 #[must_use]
 pub fn table(tallies: &[Tally]) -> String {
     let mut text =
@@ -53,7 +55,7 @@ fn path(path: &Path) -> &str {
     path.to_str().expect("test paths are UTF-8")
 }
 
-/// What a step is called in a tally: random parts of names left out.
+/// Returns a step's label in a tally, without the random parts of file names.
 fn called(step: &Step) -> String {
     let verb = format!("{:?}", step.action);
     let name = step.path.file_name().and_then(|name| name.to_str()).unwrap_or_default();
@@ -62,8 +64,8 @@ fn called(step: &Step) -> String {
     format!("{verb} {}", parts.join("."))
 }
 
-/// Runs a program again and again, each time from where `prepare` puts it, and kills it before its
-/// first durable step, its second and so on, one of `every`, until one run ends by itself.
+/// Runs a program repeatedly from the state that `prepare` sets up, killing it before a later
+/// durable step each time, until a run completes. `every` is the stride between steps.
 async fn at_each_step(
     program: &str,
     log: &Path,
@@ -99,8 +101,8 @@ async fn at_each_step(
     unreachable!("counting has no end")
 }
 
-/// A restore into a directory. Whatever it is killed before: a file under its own name is whole, and the
-/// same command, told to overwrite, ends what was begun.
+/// Crash-tests a restore into a directory. After any crash, every file under its final name must be
+/// intact, and rerunning the command with overwriting enabled must complete the restore.
 pub async fn restore(agent: &Agent, scratch: &Path, every: usize) -> Tally {
     let expected = Tree::read(&agent.source);
     let (to, safety) = (scratch.join("restored"), scratch.join("safety"));
@@ -122,7 +124,7 @@ pub async fn restore(agent: &Agent, scratch: &Path, every: usize) -> Tally {
             for entry in walkdir::WalkDir::new(&to).into_iter().filter_map(Result::ok) {
                 let inside = entry.path().strip_prefix(&to).expect("below it");
                 if path(inside).contains(".strongroom-") {
-                    // As the page says: what was not finished has such a name.
+                    // As documented, unfinished files have names of this form.
                     std::fs::remove_file(entry.path()).expect("removed");
                 } else if entry.file_type().is_file() {
                     let found = std::fs::read(entry.path()).expect("read");
@@ -140,8 +142,8 @@ pub async fn restore(agent: &Agent, scratch: &Path, every: usize) -> Tally {
     .await
 }
 
-/// An agent, killed during a backup. Started again it goes on; no number is given twice, and the newest
-/// point is the source as it was.
+/// Crash-tests an agent during a backup. After a restart it must resume, never reuse a sequence
+/// number, and produce a newest backup that matches the source.
 pub async fn backup(fleet: &Fleet, agent: &mut Agent, every: usize) -> Tally {
     let scratch = fleet.scratch("killed-agent");
     let mut tally = Tally::of("agent, during a backup");
@@ -155,7 +157,8 @@ pub async fn backup(fleet: &Fleet, agent: &mut Agent, every: usize) -> Tally {
             begun += 1;
             begun > last
         })));
-        // It may be killed before it takes the order, during it, or not at all.
+        // The agent may be killed before it accepts the request, while it handles it, or not at
+        // all.
         let mut acknowledged = None;
         while !killing.is_finished() {
             let done = agent.try_backup().await;
@@ -165,7 +168,7 @@ pub async fn backup(fleet: &Fleet, agent: &mut Agent, every: usize) -> Tally {
             }
             tokio::time::sleep(std::time::Duration::from_millis(20)).await;
         }
-        // What it keeps for the next backup, it keeps after the answer.
+        // The agent saves its state for the next backup after it has responded.
         let spool = agent.directory().join("spool");
         let is_kept = || std::fs::read_dir(&spool).is_ok_and(|mut left| left.next().is_none());
         until_so("the spool is cleared", async || killing.is_finished() || is_kept()).await;
@@ -175,7 +178,7 @@ pub async fn backup(fleet: &Fleet, agent: &mut Agent, every: usize) -> Tally {
                 Ended::Alone(status) => panic!("the agent ended with {status}"),
             }
         } else {
-            // The whole backup took fewer steps: all were tried.
+            // The backup finished in fewer steps, so all steps have been tested.
             killing.abort();
             match killing.await {
                 Ok(Ended::Before(step)) => Some(step),
@@ -183,7 +186,8 @@ pub async fn backup(fleet: &Fleet, agent: &mut Agent, every: usize) -> Tally {
             }
         };
         newest = newest.max(acknowledged.unwrap_or(0));
-        // strace can exit before the agent does, whose socket would then pass for the next agent's.
+        // strace can exit before the agent does. The old agent's socket would then be mistaken for
+        // the next agent's.
         let (socket, lock) = (agent.directory().join("agent.sock"), agent.directory().join("lock"));
         until_so("the traced agent has exited", async || {
             let is_unlocked = std::fs::File::open(&lock).is_ok_and(|file| file.try_lock().is_ok());
@@ -208,8 +212,8 @@ pub async fn backup(fleet: &Fleet, agent: &mut Agent, every: usize) -> Tally {
     unreachable!("counting has no end")
 }
 
-/// `coordinator recover`: whatever it is killed before, it has happened or it has not, and the same
-/// command ends it.
+/// Crash-tests `coordinator recover`. It must be atomic, and rerunning it must complete the
+/// recovery.
 pub async fn recover(every: usize) -> Tally {
     let mut fleet = Fleet::start().await;
     let source = fleet.scratch("source");
@@ -247,16 +251,14 @@ pub async fn recover(every: usize) -> Tally {
     tally
 }
 
-/// Copies a directory with all that belongs to its files.
-///
-/// # Panics
-/// When it cannot be copied.
+/// Copies a directory recursively, preserving file attributes.
 pub fn copy_tree(from: &Path, to: &Path) {
     let done = Command::new("cp").arg("-a").arg(from).arg(to).status();
     assert!(done.expect("cp runs").success());
 }
 
-/// Steps of a running coordinator, as [`steps`] calls them, and after how many of them it is killed.
+/// Crash points of a running coordinator: a step name from [`steps`], and the occurrence of that
+/// step before which it is killed.
 pub const OF_A_COORDINATOR: [(&str, usize); 24] = [
     ("sync segment", 1),
     ("rename upload to bundle", 1),
@@ -284,8 +286,8 @@ pub const OF_A_COORDINATOR: [(&str, usize); 24] = [
     ("sync next segment", 1),
 ];
 
-/// A coordinator of a running fleet, killed again and again while backups go on. Each time it comes back
-/// it has all that was acknowledged, every bundle whole, and nothing half-written under a name.
+/// Kills one coordinator repeatedly while backups continue. After each restart it must have all
+/// acknowledged data, only intact bundles, and no partial file under a final name.
 pub async fn coordinator(steps: &[(&str, usize)]) -> Tally {
     let settings =
         Settings { snapshot_every_entries: 12, snapshot_keep_entries: 2, ..Settings::default() };
@@ -307,7 +309,8 @@ pub async fn coordinator(steps: &[(&str, usize)]) -> Tally {
         let mut round = 0_u64;
         while !killing.is_finished() {
             round += 1;
-            // In turn one that goes by the log, and one that is uploaded.
+            // Alternate between a backup that is sent inline through the Raft log and one that is
+            // uploaded.
             let bytes = if round.is_multiple_of(2) { 30 } else { 30_000 };
             std::fs::write(source.join("small"), noise(bytes, number as u64 * 1000 + round))
                 .expect("written");
@@ -334,7 +337,7 @@ pub async fn coordinator(steps: &[(&str, usize)]) -> Tally {
     tally
 }
 
-/// Waits until a node owes no copy, and reads all it has.
+/// Waits until a node has no missing bundles, then verifies the hash of each of its bundles.
 async fn has_all(fleet: &Fleet, id: u64, what: &str) {
     until_so(&format!("node {id} holds all, {what}"), async || {
         let status = fleet.status(1).await;
@@ -348,7 +351,7 @@ async fn has_all(fleet: &Fleet, id: u64, what: &str) {
     }
 }
 
-/// The files of whole bundles on a node.
+/// Returns the files of a node's complete bundles.
 #[must_use]
 pub fn bundle_files(fleet: &Fleet, id: u64) -> Vec<PathBuf> {
     let mut files = fleet.node(id).bundle_files();
@@ -356,7 +359,7 @@ pub fn bundle_files(fleet: &Fleet, id: u64) -> Vec<PathBuf> {
     files
 }
 
-/// Bytes that do not compress, others for each seed.
+/// Returns incompressible bytes generated from `seed`.
 #[must_use]
 pub fn noise(length: usize, seed: u64) -> Vec<u8> {
     let mut bytes = vec![0; length];

@@ -1,6 +1,7 @@
-//! Ports for servers that must know each other's before they start. Taken from below the range
-//! the system gives to outgoing connections, and held by a lock on a file, so that two fleets
-//! never choose the same one.
+//! Reserves ports for servers that must know each other's addresses before they start.
+//!
+//! Ports come from below the ephemeral range and are held with a file lock, so two fleets never
+//! choose the same one.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -10,7 +11,7 @@ use proto_types::env::{Random, SystemRandom};
 const FIRST: u16 = 20_000;
 const COUNT: u16 = 10_000;
 
-/// A port on loopback that is this test's until dropped.
+/// A loopback port that is reserved until dropped.
 #[derive(Debug)]
 pub struct Port {
     number: u16,
@@ -18,10 +19,7 @@ pub struct Port {
 }
 
 impl Port {
-    /// Takes a free one.
-    ///
-    /// # Panics
-    /// When none is.
+    /// Reserves a free port. Panics if there is none.
     #[must_use]
     pub fn reserve() -> Self {
         let begin = SystemRandom.next_u64();
@@ -40,13 +38,12 @@ impl Port {
         Some(Self { number, _lock: lock })
     }
 
-    /// The number.
     #[must_use]
     pub const fn number(&self) -> u16 {
         self.number
     }
 
-    /// `host:port`.
+    /// Returns the address as `host:port`.
     #[must_use]
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.number)

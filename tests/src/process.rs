@@ -1,5 +1,7 @@
-//! A child process of a test: its log in a file, stopped, frozen or killed by its own handle
-//! only, and never left behind. It also ends by itself when the test's process dies.
+//! Manages a test's child process and captures its output in a log file.
+//!
+//! The process is stopped, paused or killed only through its own handle, and is never leaked. It
+//! also exits if the test process dies.
 
 use std::fs::OpenOptions;
 use std::path::{Path, PathBuf};
@@ -10,11 +12,11 @@ use rustix::process::{Pid, Signal, kill_process};
 
 use crate::wait::{PATIENCE, until_in};
 
-/// How long a server may take to end after it was asked to. The last of two voters tries to hand over, waits
-/// for a majority, and lets its callers finish.
+/// Maximum time for a graceful shutdown. The last of two voters tries to transfer leadership, waits
+/// for a quorum, and lets in-flight requests finish.
 pub const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
-/// A running child.
+/// A running child process.
 #[derive(Debug)]
 pub struct Process {
     name: String,
@@ -23,11 +25,8 @@ pub struct Process {
 }
 
 impl Process {
-    /// Starts a command with both outputs appended to `log`. Its standard input stays open as
-    /// long as the test lives.
-    ///
-    /// # Panics
-    /// When it cannot be started.
+    /// Starts a command with standard output and standard error appended to `log`. Its standard
+    /// input stays open while the test runs.
     #[must_use]
     pub fn start(name: &str, command: &mut Command, log: &Path) -> Self {
         let output = OpenOptions::new()
@@ -45,39 +44,30 @@ impl Process {
         Self { name: name.to_owned(), child, log: log.to_owned() }
     }
 
-    /// Its process id.
+    /// Returns the process ID.
     #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
-    /// Its log.
+    /// Returns the path of the log file.
     #[must_use]
     pub fn log(&self) -> &Path {
         &self.log
     }
 
-    /// How it ended, if it has.
-    ///
-    /// # Panics
-    /// When the system does not say.
+    /// Returns the exit status if the process has exited.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.child.try_wait().expect("a child can be waited for")
     }
 
-    /// SIGKILL: nothing is flushed, nobody is told.
-    ///
-    /// # Panics
-    /// When it cannot be killed.
+    /// Kills the process with SIGKILL, so it cannot flush data or notify peers.
     pub fn kill(mut self) {
         self.child.kill().expect("an own child can be killed");
         self.child.wait().expect("a child can be waited for");
     }
 
-    /// Sends a signal. A process that has ended already gets none.
-    ///
-    /// # Panics
-    /// When the system refuses.
+    /// Sends a signal, unless the process has already exited.
     pub fn signal(&mut self, signal: Signal) {
         if self.ended().is_some() {
             return;
@@ -86,19 +76,14 @@ impl Process {
         kill_process(id.expect("a child has a process id"), signal).expect("a signal can be sent");
     }
 
-    /// SIGTERM, and how it ended.
-    ///
-    /// # Panics
-    /// When it does not end within [`STOP_DEADLINE`].
+    /// Sends SIGTERM and returns the exit status. Panics if the process does not exit within
+    /// [`STOP_DEADLINE`].
     pub async fn stop(mut self) -> ExitStatus {
         self.signal(Signal::TERM);
         self.wait(STOP_DEADLINE).await
     }
 
-    /// Waits until it has ended by itself.
-    ///
-    /// # Panics
-    /// When it has not in time.
+    /// Waits for the process to exit. Panics after `deadline`.
     pub async fn wait(&mut self, deadline: Duration) -> ExitStatus {
         let what = format!("{} ended", self.name);
         until_in(deadline, &what, async || self.ended()).await
@@ -107,14 +92,16 @@ impl Process {
 
 impl Drop for Process {
     fn drop(&mut self) {
-        // It may have ended by itself, which is as good.
+        // The process may have exited already.
         let _ = self.child.kill();
         let _ = self.child.wait();
     }
 }
 
-/// Waits for the end of a killed program. Its last thread gives up locks and sockets, which need not be
-/// the one that was killed: whoever comes next would find the socket answering, and then not.
+/// Waits until all threads of a killed process have exited.
+///
+/// Locks and sockets are released by the last thread, which need not be the one that was killed.
+/// Without this wait, the next process could find the socket still briefly accepting connections.
 pub(crate) fn wait_gone(program: Pid) {
     let threads = format!("/proc/{}/task", program.as_raw_nonzero());
     let lives = || {

@@ -1,4 +1,4 @@
-//! A real Prometheus with the files of `deploy/prometheus`, which scrapes a fleet on loopback.
+//! Runs a real Prometheus with the files in `deploy/prometheus`, scraping a fleet on loopback.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -13,10 +13,7 @@ use crate::web;
 
 const RULES: &str = "strongroom.rules.yml";
 
-/// Whether Prometheus and its tool are here.
-///
-/// # Errors
-/// In words why not.
+/// Checks that `prometheus` and `promtool` are installed.
 pub fn available() -> Result<(), String> {
     ["prometheus", "promtool"].into_iter().try_for_each(|program| {
         match Command::new(program).arg("--version").stderr(Stdio::null()).output() {
@@ -26,44 +23,41 @@ pub fn available() -> Result<(), String> {
     })
 }
 
-/// Where the files are that people take.
+/// Returns the directory of the shipped Prometheus files.
 #[must_use]
 pub fn directory() -> PathBuf {
     crate::binary::workspace().join("deploy/prometheus")
 }
 
-/// One of them.
-///
-/// # Panics
-/// When it is not there, or no YAML.
+/// Parses one of the shipped YAML files.
 #[must_use]
 pub fn file(name: &str) -> Value {
     let text = std::fs::read_to_string(directory().join(name)).expect(name);
     serde_saphyr::from_str(&text).expect(name)
 }
 
-/// All rules, as they are shipped.
+/// Returns all rules as shipped.
 #[must_use]
 pub fn rules() -> Vec<Value> {
     list(&file(RULES)["groups"]).iter().flat_map(|group| list(&group["rules"])).cloned().collect()
 }
 
-/// What a list holds; nothing where it is absent.
+/// Returns the elements of a JSON array, or an empty slice if it is absent.
 #[must_use]
 pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
 
-/// How far back rules look.
+/// The range selector durations to use in rules.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ranges {
-    /// As they are shipped: faults add up, however slowly a test makes them.
+    /// The shipped durations, so faults accumulate however slowly a test causes them.
     Real,
-    /// Five seconds, as if hours had passed since the faults.
+    /// Five seconds, which simulates that hours have passed since the faults.
     Short,
 }
 
-/// The rules for a test's time: every `for` is a second. Thresholds stay.
+/// Writes the rules with every `for` shortened to one second. Thresholds are unchanged.
 fn write_rules(directory: &Path, ranges: Ranges) {
     let rules = rules().into_iter().map(|mut rule| {
         rule["for"] = "1s".into();
@@ -81,24 +75,24 @@ fn write_rules(directory: &Path, ranges: Ranges) {
     std::fs::write(directory.join(RULES), groups.to_string()).expect("a file can be made");
 }
 
-/// One of an answer.
+/// One series of a query result.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Series {
-    /// Without its name.
+    /// Labels, excluding `__name__`.
     pub labels: BTreeMap<String, String>,
-    /// As of now.
+    /// The current value.
     pub value: f64,
 }
 
 impl Series {
-    /// Empty where it has none, as in Prometheus.
+    /// Returns a label's value, or an empty string if it is absent, as in Prometheus.
     #[must_use]
     pub fn label(&self, name: &str) -> &str {
         self.labels.get(name).map_or("", String::as_str)
     }
 }
 
-/// One that runs until it is dropped.
+/// A Prometheus server that runs until it is dropped.
 #[derive(Debug)]
 pub struct Prometheus {
     port: Port,
@@ -108,11 +102,8 @@ pub struct Prometheus {
 }
 
 impl Prometheus {
-    /// Starts it with the shipped config, in which each job gets the addresses that `targets` says. Every target
-    /// gets `labels`, as people give them.
-    ///
-    /// # Panics
-    /// When files cannot be made, or it cannot be started.
+    /// Starts Prometheus with the shipped config. `targets` returns the addresses for each job.
+    /// `labels` are added to every target, as users would configure them.
     #[must_use]
     pub fn start(directory: &Path, labels: &Value, targets: impl Fn(&str) -> Vec<String>) -> Self {
         std::fs::create_dir_all(directory).expect("a directory can be made");
@@ -122,7 +113,7 @@ impl Prometheus {
             let targets = targets(job["job_name"].as_str().expect("a name"));
             job["static_configs"] = json!([{"targets": targets, "labels": labels}]);
         }
-        // JSON is YAML.
+        // JSON is valid YAML.
         let path = directory.join("prometheus.yml");
         std::fs::write(&path, config.to_string()).expect("a file can be made");
         write_rules(directory, Ranges::Short);
@@ -136,16 +127,14 @@ impl Prometheus {
         Self { port, client: web::client(None), directory: directory.to_owned(), process }
     }
 
-    /// Has it read its rules anew, with these ranges. It begins with short ones.
+    /// Reloads the rules with the given ranges. The initial ranges are short.
     pub fn look_back(&mut self, ranges: Ranges) {
         write_rules(&self.directory, ranges);
         self.process.signal(Signal::HUP);
     }
 
-    /// The series that an expression gives now, in the order of their labels; `None` while it does not answer.
-    ///
-    /// # Panics
-    /// When it does not understand the expression.
+    /// Evaluates an instant query and returns the series sorted by labels, or `None` if the server
+    /// is not ready. Panics if the query is invalid.
     pub async fn ask(&self, expression: &str) -> Option<Vec<Series>> {
         let url = format!("http://{}/api/v1/query", self.port.address());
         let url = reqwest::Url::parse_with_params(&url, [("query", expression)]).expect("a URL");

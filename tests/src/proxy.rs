@@ -1,5 +1,5 @@
-//! A network path that can fall silent: bytes are swallowed, nothing is closed, as when a firewall
-//! forgets a connection or a cable is pulled. What was open then stays silent for ever.
+//! A TCP proxy that can blackhole traffic: it discards bytes without closing connections, like a
+//! firewall that has dropped its state or an unplugged cable. Affected connections never recover.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -9,7 +9,7 @@ use tokio::net::{TcpListener, TcpStream};
 
 use crate::ports::Port;
 
-/// Forwards connections to one address. Ends with the test's runtime.
+/// Forwards connections to one address. It stops with the test's runtime.
 pub struct Proxy {
     port: Port,
     state: Arc<State>,
@@ -22,10 +22,7 @@ struct State {
 }
 
 impl Proxy {
-    /// One in front of `to`.
-    ///
-    /// # Panics
-    /// When its port is taken.
+    /// Starts a proxy in front of `to`.
     pub async fn before(to: &str) -> Self {
         let port = Port::reserve();
         let listener = TcpListener::bind(port.address()).await.expect("a reserved port is free");
@@ -44,23 +41,23 @@ impl Proxy {
         Self { port, state }
     }
 
-    /// `host:port` to connect to.
+    /// Returns the `host:port` to connect to.
     #[must_use]
     pub fn address(&self) -> String {
         self.port.address()
     }
 
-    /// Swallows everything from now on, also what new connections send.
+    /// Discards all further traffic, including that of new connections.
     pub fn fall_silent(&self) {
         self.state.is_silent.store(true, Ordering::SeqCst);
     }
 
-    /// Forwards new connections again; those that were silent stay so.
+    /// Forwards new connections again. Blackholed connections stay blackholed.
     pub fn recover(&self) {
         self.state.is_silent.store(false, Ordering::SeqCst);
     }
 
-    /// Connections taken so far.
+    /// Returns the number of accepted connections.
     #[must_use]
     pub fn accepted(&self) -> usize {
         self.state.accepted.load(Ordering::SeqCst)
@@ -110,7 +107,7 @@ async fn pump(
             return;
         }
     }
-    // The other half is closed only of a connection that was never silent.
+    // Close the other half only if the connection was never blackholed.
     if silent.load(Ordering::SeqCst) {
         std::future::pending::<()>().await;
     }

@@ -1,5 +1,5 @@
-//! A cluster whose agent is the test itself: it speaks the protocol call by call, so that a test
-//! can stop half way, lie, or be late.
+//! A cluster whose agent is played by the test. It drives the protocol one call at a time, so that
+//! a test can stop halfway, send false data or respond late.
 
 use std::time::{Duration, Instant};
 
@@ -17,14 +17,15 @@ use crate::fleet::Fleet;
 use crate::sealed::{Content, Parent, PointFiles, Sealed};
 use crate::wait::PATIENCE;
 
-/// Bytes of one message.
+/// Size of one upload chunk, in bytes.
 pub const PIECE_BYTES: usize = 1 << 20;
-/// Upload leases live longer than any test.
+/// Upload lease TTL, which is longer than any test.
 const TTL_MS: u64 = 3_600_000;
-/// A coordinator that finds no leader gives up after seconds.
+/// Number of attempts to open a lease. A coordinator that finds no leader gives up after a few
+/// seconds.
 const LEASE_TRIES: u32 = 3;
 
-/// Asks again while the answer is one that goes away by itself.
+/// Repeats a request while it fails with a retryable error.
 async fn patiently<T>(
     what: &str,
     mut ask: impl AsyncFnMut() -> Result<T, ApiError>,
@@ -36,23 +37,19 @@ async fn patiently<T>(
     .await
 }
 
-/// A registered cluster and everything its agent has.
+/// A registered cluster and its agent's keys and state.
 pub struct RawCluster {
-    /// Its name.
     pub name: String,
-    /// Its id.
     pub id: ClusterId,
-    /// Its KEK.
+    /// The cluster key.
     pub kek: Kek,
-    /// Its signing key.
     pub signing: SigningKey,
-    /// Its keyring.
     pub keyring: Keyring,
-    /// The agent's certificate.
+    /// The principal that holds the agent's certificate.
     pub party: Party,
-    /// The epoch of its session.
+    /// Epoch of the agent's session.
     pub epoch: u64,
-    /// The last point it knows to be committed.
+    /// The last backup known to be committed.
     pub head: Option<v1::Point>,
     next: u64,
     fleet: FleetId,
@@ -60,16 +57,15 @@ pub struct RawCluster {
     instance: [u8; 16],
 }
 
-/// An upload under way.
+/// The lease of an upload in progress.
 #[derive(Debug, Clone)]
 pub struct Lease {
-    /// Its id.
     pub id: Bytes,
-    /// Where in the log it was opened.
+    /// Log index at which the lease was opened.
     pub index: u64,
 }
 
-/// The sending end of an upload, to be fed piece by piece.
+/// An open upload stream that the test feeds chunk by chunk.
 pub struct Sending {
     pieces: mpsc::Sender<v1::UploadBundleRequest>,
     answer: tokio::task::JoinHandle<Result<v1::UploadBundleResponse, ApiError>>,
@@ -77,17 +73,11 @@ pub struct Sending {
 
 impl RawCluster {
     /// Registers a cluster with new keys, and opens its agent's session through node 1.
-    ///
-    /// # Panics
-    /// When the fleet refuses.
     pub async fn register(fleet: &Fleet, name: &str) -> Self {
         Self::register_at(fleet, name, 1).await
     }
 
-    /// The same through another node.
-    ///
-    /// # Panics
-    /// When the fleet refuses.
+    /// Like `register`, but through the given node.
     pub async fn register_at(fleet: &Fleet, name: &str, node: u64) -> Self {
         let random = &SystemRandom;
         let signing = SigningKey::generate(random);
@@ -128,10 +118,7 @@ impl RawCluster {
         raw
     }
 
-    /// Becomes the active agent.
-    ///
-    /// # Errors
-    /// The fleet's refusal.
+    /// Opens a session, which makes this the active agent.
     pub async fn open_session(&mut self, address: &str) -> Result<(), ApiError> {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(self.party.write_id()),
@@ -145,24 +132,25 @@ impl RawCluster {
         Ok(())
     }
 
-    /// From now on another instance of the agent, as after a move to another machine.
+    /// Switches to a new agent instance ID, as after a move to another machine.
     pub fn become_another(&mut self) {
         SystemRandom.fill(&mut self.instance);
     }
 
-    /// Number of the last point known; 0 if there is none.
+    /// Returns the sequence number of the last known backup, or 0 if there is none.
     #[must_use]
     pub fn head_sequence(&self) -> u64 {
         self.head.as_ref().map_or(0, |head| head.sequence)
     }
 
-    /// Number of the next point, which after a loss of coordinators is not the one after the last.
+    /// Returns the sequence number of the next backup. After a loss of coordinators, it can skip
+    /// ahead of the last one.
     #[must_use]
     pub fn next_sequence(&self) -> u64 {
         self.next.max(self.head_sequence() + 1)
     }
 
-    /// The identity of the next point's bundles.
+    /// Returns the identity for the next backup's bundles.
     #[must_use]
     pub fn identity(&self) -> Identity {
         Identity {
@@ -175,10 +163,7 @@ impl RawCluster {
         }
     }
 
-    /// What the next point follows.
-    ///
-    /// # Panics
-    /// When the head names no valid ids.
+    /// Returns the parent of the next backup.
     #[must_use]
     pub fn parent(&self) -> Parent {
         let id = |bytes: &[u8]| BundleId::from_slice(bytes).expect("a bundle id");
@@ -188,22 +173,19 @@ impl RawCluster {
         })
     }
 
-    /// Seals the next point under this cluster's own keys.
+    /// Encrypts the next backup with this cluster's keys.
     #[must_use]
     pub fn seal(&self, contents: &[Content]) -> PointFiles {
         self.seal_under(&self.keyring, contents)
     }
 
-    /// The same under other keys.
+    /// Encrypts the next backup with another keyring.
     #[must_use]
     pub fn seal_under(&self, keyring: &Keyring, contents: &[Content]) -> PointFiles {
         PointFiles::seal(keyring, self.identity(), self.parent(), contents, &self.recovery)
     }
 
-    /// Opens an upload lease for the next point; again where an election came in between.
-    ///
-    /// # Errors
-    /// The fleet's refusal.
+    /// Opens an upload lease for the next backup, retrying if an election interferes.
     pub async fn open_upload(&self, address: &str) -> Result<Lease, ApiError> {
         let request = v1::OpenUploadRequest {
             write_id: Some(self.party.write_id()),
@@ -222,10 +204,7 @@ impl RawCluster {
         Ok(Lease { id: opened.lease_id, index: opened.log_index })
     }
 
-    /// How much of a bundle a coordinator has.
-    ///
-    /// # Errors
-    /// The fleet's refusal.
+    /// Returns how many bytes of a bundle a coordinator has, and whether the bundle is complete.
     pub async fn offset(
         &self,
         address: &str,
@@ -240,7 +219,7 @@ impl RawCluster {
         Ok((found.offset, found.complete))
     }
 
-    /// Begins to send a bundle and leaves the stream open.
+    /// Starts a bundle upload and leaves the stream open.
     #[must_use]
     pub fn begin(&self, address: &str, begin: v1::UploadBundleBegin) -> Sending {
         let (pieces, receiver) = mpsc::channel(64);
@@ -254,7 +233,7 @@ impl RawCluster {
         Sending { pieces, answer }
     }
 
-    /// What begins the upload of a bundle at an offset.
+    /// Builds the first message of a bundle upload that starts at `offset`.
     #[must_use]
     pub fn begin_of(lease: &Lease, sealed: &Sealed, offset: u64) -> v1::UploadBundleBegin {
         v1::UploadBundleBegin {
@@ -267,10 +246,7 @@ impl RawCluster {
         }
     }
 
-    /// Uploads a bundle whole.
-    ///
-    /// # Errors
-    /// The coordinator's refusal.
+    /// Uploads an entire bundle, and returns the nodes that hold it.
     pub async fn upload(
         &self,
         address: &str,
@@ -282,10 +258,8 @@ impl RawCluster {
         Ok(sending.finish().await?.holders)
     }
 
-    /// The same where it must succeed; a copy that is arriving at this moment, there or at a peer, is waited for.
-    ///
-    /// # Panics
-    /// When it is refused.
+    /// Like `upload`, but retries transient errors, such as a copy that is still arriving at the
+    /// node or a peer. Panics on other errors.
     pub async fn upload_patiently(
         &self,
         address: &str,
@@ -302,7 +276,7 @@ impl RawCluster {
         .await
     }
 
-    /// What commits these files, each of which `holders` have, in place of all of the parent's.
+    /// Builds the commit content that replaces all of the parent's bundles with these files.
     #[must_use]
     pub fn changed(&self, files: &PointFiles) -> v1::ChangedPoint {
         let dropped = self.head.as_ref().map_or_else(Vec::new, |head| {
@@ -318,7 +292,7 @@ impl RawCluster {
         }
     }
 
-    /// The request that commits this content as the next point.
+    /// Builds the request that commits this content as the next backup.
     #[must_use]
     pub fn commit_request(
         &self,
@@ -346,10 +320,8 @@ impl RawCluster {
         }
     }
 
-    /// The request that says, signed, that nothing has changed since the head.
-    ///
-    /// # Panics
-    /// Before the first point.
+    /// Builds the request that commits a signed statement that nothing has changed since the head.
+    /// Panics if there is no backup yet.
     #[must_use]
     pub fn unchanged_request(&self, write_id: v1::WriteId) -> v1::CommitPointRequest {
         let head = self.head.as_ref().expect("there is a first point");
@@ -380,10 +352,7 @@ impl RawCluster {
         }
     }
 
-    /// Commits, and takes the new point as the head.
-    ///
-    /// # Errors
-    /// The fleet's refusal.
+    /// Commits a backup and makes it the head.
     pub async fn commit(
         &mut self,
         address: &str,
@@ -395,10 +364,7 @@ impl RawCluster {
         Ok(point)
     }
 
-    /// The whole way of a backup through one coordinator.
-    ///
-    /// # Errors
-    /// The first refusal.
+    /// Performs a full backup through one coordinator. Returns the first error.
     pub async fn try_backup(
         &mut self,
         address: &str,
@@ -413,10 +379,8 @@ impl RawCluster {
         self.commit(address, request).await
     }
 
-    /// The same where it must succeed; what goes away by itself is tried again, as agents do.
-    ///
-    /// # Panics
-    /// When it does not succeed.
+    /// Performs a full backup, retrying transient errors as agents do. Panics if it does not
+    /// succeed.
     pub async fn backup(&mut self, address: &str, contents: &[Content]) -> v1::Point {
         crate::wait::until("a backup is acknowledged", async || {
             self.backup_unless_busy(address, contents).await
@@ -424,10 +388,8 @@ impl RawCluster {
         .await
     }
 
-    /// One try of it; none where another one may succeed. One of which only the answer was lost counts.
-    ///
-    /// # Panics
-    /// When it is refused.
+    /// Makes one backup attempt, and returns `None` if a retry may succeed. A commit whose response
+    /// was lost counts as a success. Panics on a non-retryable error.
     pub async fn backup_unless_busy(
         &mut self,
         address: &str,
@@ -449,10 +411,7 @@ impl RawCluster {
         }
     }
 
-    /// Writes the KEK as the agent's key file; gives its path.
-    ///
-    /// # Panics
-    /// When the file cannot be made.
+    /// Writes the cluster key in the agent's key file format, and returns the path.
     #[must_use]
     pub fn kek_file(&self, directory: &std::path::Path) -> std::path::PathBuf {
         let path = directory.join(format!("{}.kek.key", self.name));
@@ -462,8 +421,8 @@ impl RawCluster {
 }
 
 impl Sending {
-    /// Sends bytes in pieces. A coordinator that has given up takes no more, which its answer
-    /// explains.
+    /// Sends bytes in chunks. Stops early if the coordinator has closed the stream, in which case
+    /// its response gives the reason.
     pub async fn send(&self, bytes: &[u8]) {
         for piece in bytes.chunks(PIECE_BYTES) {
             let data = v1::upload_bundle_request::Part::Data(Bytes::copy_from_slice(piece));
@@ -473,30 +432,21 @@ impl Sending {
         }
     }
 
-    /// Ends the stream properly and waits for the answer.
-    ///
-    /// # Errors
-    /// The coordinator's refusal.
-    ///
-    /// # Panics
-    /// When the sending task panicked.
+    /// Closes the stream normally and waits for the response.
     pub async fn finish(self) -> Result<v1::UploadBundleResponse, ApiError> {
         drop(self.pieces);
         self.answer.await.expect("the sending task ends")
     }
 
-    /// Cuts the connection, as an agent that dies does.
+    /// Aborts the upload, as a crashing agent does.
     pub async fn cut(self) {
         self.answer.abort();
-        // Its end is what was wanted.
+        // The cancellation error is expected.
         let _ = self.answer.await;
     }
 }
 
-/// Reads a bundle whole from one coordinator.
-///
-/// # Errors
-/// The coordinator's refusal.
+/// Reads an entire bundle from one coordinator.
 pub async fn read_bundle(
     party: &Party,
     address: &str,
@@ -515,13 +465,7 @@ pub async fn read_bundle(
     Ok(bytes)
 }
 
-/// Has a node read all its bundles again; the last report.
-///
-/// # Errors
-/// The coordinator's refusal.
-///
-/// # Panics
-/// When the stream ends without a report.
+/// Scrubs all bundles on a node and returns the final progress report.
 pub async fn scrub(party: &Party, address: &str) -> Result<v1::ScrubProgress, ApiError> {
     let request = v1::ScrubNodeRequest { node_id: 0, ..Default::default() };
     let mut stream = party.fleet(address).scrub_node(request).await.answer()?;

@@ -1,10 +1,11 @@
-//! gRPC messages as bytes, for calls that no schema would make. The fuzz targets link this file.
+//! A gRPC codec for raw bytes, used to send messages that violate the schema. The fuzz targets also
+//! link this file.
 
 use bytes::{Buf, BufMut};
 use tonic::Status;
 use tonic::codec::{Codec, DecodeBuf, Decoder, EncodeBuf, Encoder};
 
-/// Messages as they are on the wire.
+/// Passes messages through in their wire format.
 #[derive(Debug, Default)]
 pub struct Raw;
 

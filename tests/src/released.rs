@@ -1,5 +1,7 @@
-//! The product as people have it, kept beside the repository: the binaries of released versions, and
-//! what they stored. A fleet is upgraded from each, and its agents and operators keep it for a while.
+//! Binaries of released versions and the data that they stored, kept next to the repository.
+//!
+//! Compatibility tests upgrade a fleet from each release, while its agents and users stay on the
+//! old version for a while.
 
 use std::fs::File;
 use std::os::unix::fs::PermissionsExt;
@@ -11,9 +13,9 @@ use crate::skip::{say, skip};
 /// A released version.
 #[derive(Debug, Clone)]
 pub struct Released {
-    /// The commit that it was made of.
+    /// The commit that the release was built from.
     pub commit: String,
-    /// Where its program and what it stored are.
+    /// Directory that holds the release's binary and stored data.
     pub directory: PathBuf,
     packed: PathBuf,
 }
@@ -22,16 +24,16 @@ fn place() -> PathBuf {
     workspace().with_file_name("shared").join("released")
 }
 
-/// The script that opens with a newer program all that a release stored.
+/// Returns the path of the script that uses a newer binary to read all data stored by a release.
 #[must_use]
 pub fn check() -> PathBuf {
     place().join("check")
 }
 
-/// The programs of all, unpacked into this directory. Where there are none, `test` gets this build in their place.
+/// Unpacks the binaries of all releases into `directory`. If there are none, reports `test` as
+/// skipped and returns the current build instead.
 ///
-/// # Panics
-/// When one cannot be unpacked, or the environment says that everything must run.
+/// Panics if unpacking fails or the environment forbids skipping.
 #[must_use]
 pub fn programs(test: &str, directory: &Path) -> Vec<PathBuf> {
     match all() {
@@ -44,13 +46,7 @@ pub fn programs(test: &str, directory: &Path) -> Vec<PathBuf> {
     }
 }
 
-/// All that are here, in the order of their commits' names.
-///
-/// # Errors
-/// In words why there is none.
-///
-/// # Panics
-/// When a directory cannot be read.
+/// Returns all available releases, sorted by commit hash, or an error if there are none.
 pub fn all() -> Result<Vec<Released>, String> {
     let name = format!("strongroom-{}-linux.zst", std::env::consts::ARCH);
     let Ok(entries) = std::fs::read_dir(place()) else {
@@ -70,10 +66,7 @@ pub fn all() -> Result<Vec<Released>, String> {
 }
 
 impl Released {
-    /// Its program, unpacked into this directory.
-    ///
-    /// # Panics
-    /// When it cannot be.
+    /// Unpacks the release's binary into `directory`.
     #[must_use]
     pub fn unpack(&self, directory: &Path) -> PathBuf {
         let path = directory.join(format!("strongroom-{}", self.commit));

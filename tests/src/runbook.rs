@@ -1,8 +1,9 @@
-//! Follows a page of `docs/operations/` word by word: its blocks of commands, in their order, each
-//! run by bash on the host that the test says. What a page tells in prose the test does itself.
+//! Executes a runbook from `docs/operations/` verbatim. Its command blocks run in order, in bash,
+//! on the host that the test chooses. The test itself performs the steps that the page describes in
+//! prose.
 //!
-//! The hosts have no systemd: a `systemctl` of ours stands in, which starts and stops the real
-//! coordinator of that host as its unit in `deploy/systemd` says, with the host's directory as root.
+//! The hosts have no systemd. A fake `systemctl` starts and stops each host's real coordinator
+//! according to its unit in `deploy/systemd`, with the host's directory as the root.
 
 use std::collections::VecDeque;
 use std::os::unix::fs::{PermissionsExt, symlink};
@@ -14,8 +15,9 @@ use crate::cli::{Cli, forget_settings};
 use crate::fleet::{Fleet, Node};
 use crate::process::wait_gone;
 
-/// Where root runs the tests, the pages are followed as root, and the unit names another user, for whom
-/// `nobody` stands: what root leaves to the service has to be that user's.
+/// The fake `systemctl`. If the tests run as root, so do the runbooks, and the `nobody` account
+/// represents the unit's user. Files that root leaves for the service must then belong to that
+/// user.
 const SYSTEMCTL: &str = r#"#!/usr/bin/env bash
 set -euo pipefail
 verb=$1; shift
@@ -56,32 +58,30 @@ case "$verb" in
 esac
 "#;
 
-/// A page that is being followed.
+/// A runbook page that is being executed.
 pub struct Runbook {
     page: String,
     all: VecDeque<Block>,
-    /// Those not run yet.
+    /// Blocks that have not run yet.
     blocks: VecDeque<Block>,
     bin: PathBuf,
     operator: PathBuf,
-    /// Where the processes that the page started have their ids.
+    /// Host directories with the PID files of the processes that the page started.
     hosts: Vec<PathBuf>,
 }
 
-/// Commands of a page.
+/// A block of commands from a page.
 #[derive(Debug, Clone)]
 pub struct Block {
-    /// Where they begin.
+    /// Line number at which the block starts.
     pub line: usize,
-    /// What is typed.
+    /// The commands.
     pub text: String,
 }
 
 impl Runbook {
-    /// Opens a page of `docs/operations/`, with an admin's `operator.toml` for these coordinators.
-    ///
-    /// # Panics
-    /// When it has no block, or one that never ends.
+    /// Opens a page in `docs/operations/`, with an admin's `operator.toml` for these coordinators.
+    /// Panics if the page has no blocks or an unterminated one.
     #[must_use]
     pub fn open(fleet: &Fleet, page: &str, addresses: &[String]) -> Self {
         let path = workspace().join("docs/operations").join(page);
@@ -91,7 +91,7 @@ impl Runbook {
         let operator = directory.join("operator");
         let admin = fleet.operator(proto::identity::Role::Admin);
         std::fs::create_dir_all(&operator).expect("a directory can be made");
-        // Where no coordinator is left, there is none to list.
+        // If all coordinators are lost, there are no addresses to list.
         if !addresses.is_empty() {
             let _ = Cli::for_fleet(&operator, addresses, admin.files());
         }
@@ -104,10 +104,7 @@ impl Runbook {
         Self { page, all, blocks, bin, operator, hosts: Vec::new() }
     }
 
-    /// Opens a page for hosts that the page itself sets up.
-    ///
-    /// # Panics
-    /// As [`Runbook::open`].
+    /// Opens a page that sets up its own hosts. Panics like [`Runbook::open`].
     #[must_use]
     pub fn for_new_hosts(directory: &Path, page: &str) -> Self {
         let path = workspace().join("docs/operations").join(page);
@@ -123,11 +120,8 @@ impl Runbook {
         Self { page, all, blocks, bin, operator, hosts: Vec::new() }
     }
 
-    /// Runs the next block on a host that is only a directory; its `systemctl` and its files are
-    /// below it.
-    ///
-    /// # Panics
-    /// When a command of it fails.
+    /// Runs the next block on a host that is only a directory, which holds its `systemctl` state
+    /// and files. Panics if a command fails.
     pub async fn run_in(&mut self, host: &Path, variables: &[(&str, &str)]) -> String {
         let block = self.next();
         std::fs::create_dir_all(host).expect("a directory can be made");
@@ -140,20 +134,14 @@ impl Runbook {
         self.run_block(&block, None, &all).await
     }
 
-    /// The directory of a host's coordinator, where the pages and the unit have it.
-    ///
-    /// # Panics
-    /// Never: the pages name a file.
+    /// Returns a host's coordinator directory, at the path that the pages and the unit use.
     #[must_use]
     pub fn coordinator_of(host: &Path) -> PathBuf {
         let config = on(host, &documented("CONFIG"));
         config.parent().expect("a file has a directory").to_owned()
     }
 
-    /// Has a host's coordinator be one whose directory is there already.
-    ///
-    /// # Panics
-    /// When no link can be made.
+    /// Links a host's coordinator directory to an existing directory.
     pub fn place(host: &Path, directory: &Path) {
         let link = Self::coordinator_of(host);
         if !link.is_symlink() {
@@ -162,42 +150,32 @@ impl Runbook {
         }
     }
 
-    /// The admin's `operator.toml`.
+    /// Returns the path of the admin's `operator.toml`.
     #[must_use]
     pub fn operator_file(&self) -> PathBuf {
         self.operator.join("operator.toml")
     }
 
-    /// The next block's line and text.
-    ///
-    /// # Panics
-    /// When there is none left.
+    /// Returns the next block. Panics if there is none.
     fn next(&mut self) -> Block {
         self.blocks.pop_front().unwrap_or_else(|| panic!("{} has no block left", self.page))
     }
 
-    /// Runs the next block where only the operator's directory is; what it printed.
-    ///
-    /// # Panics
-    /// When a command of it fails.
+    /// Runs the next block with only the user's directory, and returns its output. Panics if a
+    /// command fails.
     pub async fn run(&mut self, variables: &[(&str, &str)]) -> String {
         let block = self.next();
         self.run_block(&block, None, variables).await
     }
 
-    /// Runs the next block on a coordinator's host.
-    ///
-    /// # Panics
-    /// When a command of it fails.
+    /// Runs the next block on a coordinator's host. Panics if a command fails.
     pub async fn run_on(&mut self, node: &Node, variables: &[(&str, &str)]) -> String {
         let block = self.next();
         self.run_block(&block, Some(node), variables).await
     }
 
-    /// Runs the next block once for each of these: a host, and variables of its own.
-    ///
-    /// # Panics
-    /// When a command of it fails.
+    /// Runs the next block once per row, with that row's host and variables. Panics if a command
+    /// fails.
     pub async fn run_each(&mut self, rows: &[(&Node, Vec<(&str, &str)>)]) {
         let block = self.next();
         for (node, variables) in rows {
@@ -205,10 +183,7 @@ impl Runbook {
         }
     }
 
-    /// Starts the coordinator of a host as the page would, so that the page can stop it.
-    ///
-    /// # Panics
-    /// When it does not start.
+    /// Starts a host's coordinator through `systemctl`, so that the page can stop it.
     pub async fn start(&mut self, node: &Node) {
         let text = "systemctl start strongroom-coordinator\n".to_owned();
         self.run_block(&Block { line: 0, text }, Some(node), &[]).await;
@@ -250,10 +225,8 @@ impl Runbook {
         done.stdout + &done.stderr
     }
 
-    /// Takes the next blocks out as a page of their own, for what a page says to do several times.
-    ///
-    /// # Panics
-    /// When there are fewer.
+    /// Splits off the next `blocks` blocks as a separate runbook, for steps that the page says to
+    /// repeat. Panics if fewer remain.
     #[must_use]
     pub fn split(&mut self, blocks: usize) -> Self {
         let blocks: VecDeque<Block> = (0..blocks).map(|_| self.next()).collect();
@@ -267,16 +240,13 @@ impl Runbook {
         }
     }
 
-    /// Begins again with the first block.
+    /// Asserts that all blocks have run, and restarts from the first.
     pub fn again(&mut self) {
         self.finish();
         self.blocks = self.all.clone();
     }
 
-    /// Says that the page was followed to its end.
-    ///
-    /// # Panics
-    /// When a block of it was not run.
+    /// Asserts that all blocks have run.
     pub fn finish(&self) {
         let left: Vec<usize> = self.blocks.iter().map(|block| block.line).collect();
         assert!(left.is_empty(), "{}: the blocks in lines {left:?} were not run", self.page);
@@ -291,7 +261,7 @@ impl Drop for Runbook {
     }
 }
 
-/// What the blocks find on their `PATH`.
+/// Installs the programs that the blocks expect on their `PATH`.
 pub(crate) fn tools(bin: &Path) {
     symlink(strongroom(), bin.join("strongroom")).expect("a link");
     let systemctl = bin.join("systemctl");
@@ -303,7 +273,7 @@ pub(crate) fn units() -> PathBuf {
     workspace().join("deploy/systemd")
 }
 
-/// What the index of the pages says that a variable is: a path on the coordinator's host.
+/// Returns the path on the coordinator's host that the runbook index documents for a variable.
 fn documented(variable: &str) -> String {
     let index = workspace().join("docs/operations/README.md");
     let text = std::fs::read_to_string(index).expect("the index can be read");
@@ -313,25 +283,26 @@ fn documented(variable: &str) -> String {
     path.unwrap_or_else(|| panic!("{row}: no path")).to_owned()
 }
 
-/// A path of a host, whose root is a directory here.
+/// Resolves an absolute path against a host's root directory.
 fn on(host: &Path, path: &str) -> PathBuf {
     host.join(path.trim_start_matches('/'))
 }
 
-/// SIGKILL to the process that a host's `systemctl` started, if it still runs; gone on return.
+/// Kills the process that a host's `systemctl` started, if it is still running, and waits until it
+/// has exited.
 pub(crate) fn kill(host: &Path) {
     let pid = std::fs::read_to_string(host.join("pid")).ok();
     let pid =
         pid.and_then(|text| text.trim().parse().ok()).and_then(rustix::process::Pid::from_raw);
     if let Some(pid) = pid {
-        // It may have ended by itself.
+        // The process may have exited already.
         let _ = rustix::process::kill_process(pid, rustix::process::Signal::KILL);
         wait_gone(pid);
         let _ = std::fs::remove_file(host.join("pid"));
     }
 }
 
-/// The fenced blocks marked `sh`, in their order.
+/// Returns the fenced `sh` blocks in order.
 pub(crate) fn blocks(text: &str) -> VecDeque<Block> {
     let mut found = VecDeque::new();
     let mut open: Option<Block> = None;
@@ -373,7 +344,7 @@ mod tests {
         let config = documented("CONFIG");
         assert!(unit.contains(&format!("\nConditionPathExists={config}\n")), "{config}");
         assert!(unit.contains(&format!(" --config {config}\n")), "{config}");
-        // Nothing else is writable to it.
+        // The service cannot write anywhere else.
         let directory = config.strip_suffix("/coordinator.toml").unwrap();
         assert!(documented("DATA_DIR").starts_with(directory), "{directory}");
     }

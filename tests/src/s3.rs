@@ -1,5 +1,7 @@
-//! A real S3 server on loopback, with a switch for what object stores do on bad days: `s3s-fs` on a thread
-//! of its own, whose objects are files, behind the rules that providers have; or a MinIO.
+//! A real S3 server on loopback, with fault injection.
+//!
+//! By default it is `s3s-fs`, which runs on its own thread and stores objects as files, behind a
+//! layer that emulates providers' restrictions. It can also be MinIO.
 
 mod minio;
 mod objects;
@@ -26,28 +28,29 @@ use objects::Objects;
 use rules::Ruled;
 pub use rules::{Ask, Fault, Rules};
 
-/// Names the program of a MinIO that is to be asked instead, by all tests that need no rules.
+/// Environment variable with the path of a MinIO binary. If it is set, all tests that need no
+/// emulated rules use MinIO.
 const OTHER: &str = "STRONGROOM_S3";
 
 const BUCKET: &str = "vault";
 const REGION: &str = "local";
 const ACCESS: &str = "strongroom-test";
-/// An account that has a policy, and the same secret.
+/// Access key of an account that is limited by a policy. It uses the same secret key.
 const RESTRICTED: &str = "strongroom-restricted";
 const SECRET: &str = "a-secret-that-nothing-may-print";
 
-/// What the server does with requests.
+/// Availability of the server.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Mood {
-    /// Answers them.
+    /// Serves requests.
     Good,
-    /// Cuts every connection.
+    /// Closes every connection.
     Down,
-    /// Takes connections and never answers.
+    /// Accepts connections but never responds.
     Stuck,
 }
 
-/// The server; ends when it is dropped.
+/// A running S3 server. It stops when dropped.
 pub struct S3 {
     port: Port,
     objects: Objects,
@@ -60,34 +63,28 @@ pub struct S3 {
     is_restricted: AtomicBool,
 }
 
-/// Who answers requests.
+/// The backend that serves requests.
 #[derive(Clone)]
 enum Behind {
     Files(Ruled),
-    /// `host:port`.
+    /// The `host:port` of a MinIO server.
     Other(String),
 }
 
 impl S3 {
-    /// Starts a server whose objects are in this directory.
-    ///
-    /// # Panics
-    /// When it cannot.
+    /// Starts a server that stores its objects in `directory`.
     #[must_use]
     pub fn start(directory: &Path) -> Self {
         Self::before(directory, std::env::var_os(OTHER).map(PathBuf::from))
     }
 
-    /// The same, and never a MinIO: [`S3::rules`] count.
+    /// Starts a server that is never MinIO, so that [`S3::rules`] apply.
     #[must_use]
     pub fn with_rules(directory: &Path) -> Self {
         Self::before(directory, None)
     }
 
-    /// A MinIO, whose bucket has Object Lock.
-    ///
-    /// # Errors
-    /// In words that it is not installed.
+    /// Starts MinIO with a bucket that has Object Lock. Returns an error if MinIO is not installed.
     pub fn minio(directory: &Path) -> Result<Self, String> {
         Ok(Self::before(directory, Some(minio_program()?)))
     }
@@ -120,16 +117,13 @@ impl S3 {
         Self { port, objects, credentials, mood, end, thread, other, rules, is_restricted }
     }
 
-    /// How requests are treated, and which came.
-    ///
-    /// # Panics
-    /// Where a MinIO answers.
+    /// Returns the emulated rules and the request log. Panics if the backend is MinIO.
     pub fn rules(&self) -> MutexGuard<'_, Rules> {
         assert!(self.other.is_none(), "MinIO has rules of its own");
         rules::lock(&self.rules)
     }
 
-    /// From now on settings and credentials are those of an account with this policy.
+    /// Switches the settings and credentials to an account with this policy.
     pub fn allow(&self, policy: &Value) {
         let is_new = !self.is_restricted.swap(true, Ordering::Relaxed);
         match &self.other {
@@ -141,24 +135,19 @@ impl S3 {
         }
     }
 
-    /// Runs MinIO's client as the owner of `store/vault`, and gives what it prints.
-    ///
-    /// # Panics
-    /// When it fails, or no MinIO answers.
+    /// Runs the MinIO client as the owner of `store/vault` and returns its output. Panics if it
+    /// fails or the backend is not MinIO.
     pub fn minio_client(&self, arguments: &[&str]) -> String {
         self.other.as_ref().expect("a MinIO").client(arguments)
     }
 
-    /// Returns the URL of MinIO's web console.
-    ///
-    /// # Panics
-    /// When the server is not a MinIO.
+    /// Returns the URL of MinIO's web console. Panics if the backend is not MinIO.
     #[must_use]
     pub fn minio_console(&self) -> String {
         format!("http://{}", self.other.as_ref().expect("a MinIO").console_address())
     }
 
-    /// The settings of a config section, without its header; `key` is `url` or `to`.
+    /// Returns the body of a config section, without its header. `key` is `url` or `to`.
     #[must_use]
     pub fn config(&self, key: &str, prefix: &str) -> String {
         format!(
@@ -170,53 +159,53 @@ impl S3 {
         )
     }
 
-    /// How a store is opened, with names below this prefix.
+    /// Returns the bucket settings for objects under `prefix`.
     #[must_use]
     pub fn settings(&self, prefix: &str) -> BucketSettings {
         let key = if self.is_restricted.load(Ordering::Relaxed) { RESTRICTED } else { ACCESS };
         settings(&format!("http://{}", self.port.address()), prefix, key)
     }
 
-    /// URL of a prefix.
+    /// Returns the URL of a prefix.
     #[must_use]
     pub fn url(&self, prefix: &str) -> String {
         url(prefix)
     }
 
-    /// The file with the credentials.
+    /// Returns the path of the credentials file.
     #[must_use]
     pub fn credentials(&self) -> &Path {
         &self.credentials
     }
 
-    /// What nothing may print.
+    /// Returns the secret key, which must never appear in any output.
     #[must_use]
     pub const fn secret() -> &'static str {
         SECRET
     }
 
-    /// From now on; open connections end.
+    /// Changes the server's availability and closes all open connections.
     pub fn set(&self, mood: Mood) {
         self.mood.send_replace(mood);
     }
 
-    /// Makes an object, or another one in its place, as somebody else would.
+    /// Creates or replaces an object, as a third party would.
     pub fn put(&self, name: &str, content: &[u8]) {
         self.objects.put(name, content);
     }
 
-    /// What an object holds.
+    /// Returns an object's contents.
     #[must_use]
     pub fn read(&self, name: &str) -> Vec<u8> {
         self.objects.read(name)
     }
 
-    /// Takes an object away.
+    /// Deletes an object.
     pub fn remove(&self, name: &str) {
         self.objects.remove(name);
     }
 
-    /// The names of all objects below a prefix, with it, in order.
+    /// Returns the sorted full names of all objects under `prefix`.
     #[must_use]
     pub fn objects(&self, prefix: &str) -> Vec<String> {
         self.objects.names(prefix)
@@ -263,7 +252,7 @@ impl Behind {
         Self::Files(Ruled { service: builder.build(), root, rules })
     }
 
-    /// Until the connection ends: one that breaks is the other end's business.
+    /// Serves a connection until it closes. Connection errors are for the client to handle.
     async fn answer(self, mut socket: TcpStream) {
         match self {
             Self::Files(ruled) => {

@@ -1,5 +1,5 @@
-//! Valid sealed bundles for tests that speak the protocol themselves: the four files of a
-//! recovery point, made by the product's own sealer. What is wrong with them, a test decides.
+//! Builds valid encrypted bundles for raw protocol tests: the four files of a backup, created with
+//! the production encryption code. Tests can then corrupt them as needed.
 
 use bundle::{
     ConfigSealer, Encoding, FileTime, Form, Identity, Item, ItemKey, ItemKind, Keyring, Manifest,
@@ -9,16 +9,16 @@ use bytes::Bytes;
 use proto_types::env::SystemRandom;
 use proto_types::{BundleFormat, BundleId};
 
-/// One bundle file.
+/// One encrypted bundle file.
 #[derive(Debug, Clone)]
 pub struct Sealed {
-    /// What it is.
+    /// The bundle's metadata.
     pub bundle: SealedBundle,
-    /// Its bytes.
+    /// The file's contents.
     pub file: Vec<u8>,
 }
 
-/// The four files of a point.
+/// The four bundles of a backup.
 #[derive(Debug, Clone)]
 pub struct PointFiles {
     /// The items' blobs.
@@ -27,42 +27,39 @@ pub struct PointFiles {
     pub manifest: Sealed,
     /// The keyring and the secrets.
     pub key: Sealed,
-    /// What opens the key bundle.
+    /// The wrapped keys that decrypt the key bundle.
     pub wraps: Sealed,
 }
 
-/// What the new point follows; zeros for the first.
+/// The bundles of the previous backup. The IDs are zero for the first backup.
 #[derive(Debug, Clone, Copy)]
 pub struct Parent {
-    /// Its manifest.
     pub manifest: BundleId,
-    /// Its key bundle.
     pub key_bundle: BundleId,
 }
 
 impl Parent {
-    /// There is none.
+    /// The parent of the first backup.
     pub const NONE: Self = Self { manifest: BundleId::ZERO, key_bundle: BundleId::ZERO };
 }
 
-/// Something to be backed up.
+/// A file to back up.
 #[derive(Debug, Clone)]
 pub struct Content {
     /// Path within the source.
     pub path: String,
-    /// Bytes.
     pub bytes: Vec<u8>,
-    /// Whether it goes into the key bundle.
+    /// Whether the content is stored in the key bundle.
     pub is_secret: bool,
 }
 
 impl Content {
-    /// A file.
+    /// Creates a regular file.
     #[must_use]
     pub fn file(path: &str, bytes: &[u8]) -> Self {
         Self { path: path.to_owned(), bytes: bytes.to_vec(), is_secret: false }
     }
-    /// A file that is a key.
+    /// Creates a file that holds a key.
     #[must_use]
     pub fn secret(path: &str, bytes: &[u8]) -> Self {
         Self { is_secret: true, ..Self::file(path, bytes) }
@@ -73,17 +70,17 @@ impl Sealed {
     fn of((bundle, file): (SealedBundle, Vec<u8>)) -> Self {
         Self { bundle, file }
     }
-    /// Its name.
+    /// Returns the bundle ID.
     #[must_use]
     pub const fn id(&self) -> BundleId {
         self.bundle.id
     }
-    /// Its name, as the protocol has it.
+    /// Returns the bundle ID in its wire format.
     #[must_use]
     pub fn id_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(self.bundle.id.as_bytes())
     }
-    /// The word for its kind.
+    /// Returns the name of the bundle's kind.
     #[must_use]
     pub fn kind(&self) -> &'static str {
         self.bundle.header.header().kind.as_str()
@@ -91,10 +88,7 @@ impl Sealed {
 }
 
 impl PointFiles {
-    /// Seals a full point.
-    ///
-    /// # Panics
-    /// When the contents are not valid.
+    /// Encrypts a full backup. Panics if the contents are invalid.
     #[must_use]
     pub fn seal(
         keyring: &Keyring,
@@ -180,7 +174,7 @@ impl PointFiles {
         Self { config, manifest, key, wraps }
     }
 
-    /// All four, in the order of uploading.
+    /// Returns all four bundles in upload order.
     #[must_use]
     pub const fn all(&self) -> [&Sealed; 4] {
         [&self.config, &self.key, &self.wraps, &self.manifest]

@@ -1,5 +1,7 @@
-//! One fleet for all tests that only store in it. It lives as long as one of them does; each has a
-//! cluster of its own there. Nobody can stop or damage its nodes: it is lent, not given.
+//! A fleet shared by all tests that only store data in it.
+//!
+//! It runs as long as any of those tests does, and each test gets its own cluster. Tests only get
+//! shared access, so they cannot stop or damage its nodes.
 
 use std::ops::Deref;
 use std::path::PathBuf;
@@ -10,14 +12,14 @@ use tokio::sync::Mutex;
 
 use crate::fleet::Fleet;
 
-/// A test's share of the fleet.
+/// A test's handle to the shared fleet.
 pub struct Shared {
     fleet: Arc<Fleet>,
     cluster: String,
 }
 
 impl Shared {
-    /// Starts the fleet, unless it runs.
+    /// Returns a handle, starting the fleet if it is not running.
     pub async fn fleet() -> Self {
         static RUNNING: Mutex<Weak<Fleet>> = Mutex::const_new(Weak::new());
         static NUMBER: AtomicU64 = AtomicU64::new(1);
@@ -35,13 +37,13 @@ impl Shared {
         Self { fleet, cluster: format!("harbour-{number}") }
     }
 
-    /// The name of the test's cluster, which nobody has registered yet.
+    /// Returns the name of the test's cluster, which is not registered yet.
     #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
-    /// A place for the test's own files, made.
+    /// Creates and returns a subdirectory for the test's own files.
     #[must_use]
     pub fn scratch(&self, name: &str) -> PathBuf {
         self.fleet.scratch(&format!("{}/{name}", self.cluster))

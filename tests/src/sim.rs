@@ -1,9 +1,10 @@
-//! A whole fleet in one thread, from a seed: the product's coordinators and agents over a network,
-//! clocks and disks in memory, and everything that can go wrong with them. First a time of faults,
-//! while the invariants (`docs/ARCHITECTURE.md`) are checked on whatever is applied; then the
-//! faults end, and all has to heal in bounded time. Most seeds end with a disaster: rolled-back
-//! disks, or a bundle that is corrupted everywhere. The same seed gives the same log, byte for
-//! byte.
+//! Deterministic simulation of a whole fleet in one thread.
+//!
+//! The production coordinators and agents run on an in-memory network, clocks and disks. In the
+//! first phase, faults are injected while the invariants (`docs/ARCHITECTURE.md`) are checked on
+//! every applied state. Then the faults stop, and the fleet must heal in bounded time. Most seeds
+//! end with a disaster: rolled-back disks, or a bundle that is corrupted everywhere. The same seed
+//! produces the same log, byte for byte.
 
 pub mod checks;
 pub mod corruption;
@@ -40,13 +41,13 @@ compile_error!(
      environment replaces that file's flags, so unset it or add the flag there"
 );
 
-/// Faults are caused for so long, in simulated milliseconds, where nothing else is asked for.
+/// Default duration of the fault phase, in simulated milliseconds.
 pub const FAULTS_MS: u64 = 40_000;
-/// A fleet is founded in peace, for so long.
+/// Fault-free time in which the fleet initializes.
 const PEACE_MS: u64 = 4_000;
-/// All has to be well again so long after.
+/// Time within which the fleet must heal after the faults stop.
 const HEAL_MS: u64 = 120_000;
-/// Between two looks at all disks.
+/// Interval between checks of all disks.
 const LOOK_MS: u64 = 5_000;
 
 /// The last phase of a seed, after the fleet has healed.
@@ -70,31 +71,30 @@ fn scenario(seed: u64) -> (Option<RetentionPolicy>, Option<Disaster>) {
     }
 }
 
-/// What came of one seed.
+/// Results of one seed.
 #[derive(Debug, Clone)]
 pub struct Report {
-    /// The seed.
     pub seed: u64,
-    /// Simulated milliseconds of faults.
+    /// Duration of the fault phase, in simulated milliseconds.
     pub faults_ms: u64,
-    /// What never may happen and did.
+    /// The violation, if any.
     pub failure: Option<String>,
     /// The last lines of the log.
     pub tail: String,
-    /// Simulated milliseconds in all, and those that healing took.
+    /// Total simulated time and healing time, in milliseconds.
     pub simulated: (u64, u64),
-    /// Acknowledged points, reads, points opened and compared.
+    /// Numbers of acknowledged backups, reads, and backups that were decrypted and compared.
     pub totals: (u64, u64, u64),
-    /// Backups that retention pruned.
+    /// Number of backups that retention pruned.
     pub pruned: u64,
-    /// States that were checked.
+    /// Number of states checked.
     pub states: u64,
-    /// Faults by kind.
+    /// Number of faults by kind.
     pub faults: BTreeMap<&'static str, u64>,
 }
 
-/// Runs one seed with `faults_ms` simulated milliseconds of faults. `is_printed`: its log goes to standard
-/// output.
+/// Runs one seed with `faults_ms` simulated milliseconds of faults. If `is_printed` is set, the log
+/// goes to standard output.
 #[must_use]
 pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
     proto::tls::install_crypto_provider();
@@ -102,8 +102,8 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
     trace::hear_panics();
     let (policy, disaster) = scenario(seed);
     let mut world = World::new(seed, is_printed, None, policy);
-    // What libraries draw by themselves, once the names of directories are drawn: jitter of retries,
-    // election timeouts.
+    // Seed the randomness that libraries use internally, for retry jitter and election timeouts.
+    // This must follow the generation of the directory names.
     fastrand::seed(seed);
     storage::raft_runtime::seed_elections(Some(seed));
     let listener = Dispatch::new(Listener(world.trace.clone()));
@@ -148,11 +148,11 @@ pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
     })
 }
 
-/// Five voters, one of them down; the leader loses two and still reaches the last, whose vote those two need. Gives
-/// after how many simulated milliseconds something was committed again.
+/// Simulates a partially partitioned leader. Of five voters one is down, and the leader loses
+/// contact with two but still reaches the last, whose vote those two need.
 ///
-/// # Errors
-/// When nothing was in a minute, or something else failed.
+/// Returns the simulated milliseconds until the next commit, or an error if there is none within a
+/// minute or another check fails.
 pub fn part_the_leader(seed: u64) -> Result<u64, String> {
     const LEADER: HostId = 1;
     proto::tls::install_crypto_provider();
@@ -171,7 +171,7 @@ pub fn part_the_leader(seed: u64) -> Result<u64, String> {
             world.network.cut(LEADER, other, true);
             world.network.cut(other, LEADER, true);
         }
-        // What was under way has arrived by then.
+        // Commits that were in flight have completed a second after the partition.
         let parted = world.now;
         let again = |world: &World| {
             let clusters =
@@ -191,7 +191,8 @@ pub fn part_the_leader(seed: u64) -> Result<u64, String> {
     })
 }
 
-/// Lets everybody run until it is so, or this time; whether it was.
+/// Runs the simulation until `is_so` holds or the time `end` is reached. Returns whether the
+/// condition held.
 fn run_until(world: &mut World, end: u64, is_so: impl Fn(&World) -> bool) -> bool {
     while world.now < end && world.oracle.failure().is_none() {
         world.step();
@@ -203,7 +204,7 @@ fn run_until(world: &mut World, end: u64, is_so: impl Fn(&World) -> bool) -> boo
 }
 
 impl Report {
-    /// The command that repeats it.
+    /// Returns the command that reproduces this run.
     #[must_use]
     pub fn again(&self) -> String {
         let (seed, faults) = (self.seed, self.faults_ms / 1000);
@@ -232,7 +233,7 @@ fn fail_and_heal(world: &mut World, faults: &mut Faults, end: u64) -> u64 {
         for done in world.step() {
             faults.hear(world, &done);
         }
-        // Looking costs more than a step.
+        // The check is more expensive than a step, so it only runs periodically.
         let Some(missing) = world.now.is_multiple_of(500).then(|| world.not_healed(begun)) else {
             continue;
         };
@@ -248,7 +249,8 @@ fn fail_and_heal(world: &mut World, faults: &mut Faults, end: u64) -> u64 {
     world.trace.note(format!("healed after {healed} ms"));
     world.open_points();
     obeyed(world, "points could not be opened in time");
-    // What rotted and was not read since is found by who reads all: then nothing is excused any more.
+    // A scrub finds the remaining bit rot that no read has detected. After it, no damaged copy is
+    // exempt from the checks.
     world.scrub();
     obeyed(world, "bundles could not be read again in time");
     if world.oracle.failure().is_none() {
@@ -259,7 +261,7 @@ fn fail_and_heal(world: &mut World, faults: &mut Faults, end: u64) -> u64 {
     healed
 }
 
-/// Goes on until the operator has carried out everything.
+/// Runs until the simulated user has completed all requests.
 fn obeyed(world: &mut World, otherwise: &str) {
     wait_until(world, otherwise, |world| world.desk.is_idle());
 }

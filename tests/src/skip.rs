@@ -1,6 +1,8 @@
-//! Tests that cannot run everywhere say so, and on a machine where they must run they fail
-//! instead: `STRONGROOM_E2E=required`. The conditions stand here, so that the last test can list
-//! what was not shown.
+//! Optional test prerequisites and the reporting of skipped tests.
+//!
+//! A test whose prerequisite is missing reports that it was skipped, or fails if
+//! `STRONGROOM_E2E=required` is set. All conditions are defined here, so that the last test can
+//! list what was not covered.
 
 use std::io::Write;
 use std::path::PathBuf;
@@ -9,17 +11,15 @@ use crate::binary::workspace;
 use crate::netns::Net;
 use crate::tmpfs::Tmpfs;
 
-/// Real manifests, kept beside the repository.
+/// Returns the directory of real kube-prometheus manifests, which is kept next to the repository.
 #[must_use]
 pub fn kube_prometheus() -> Option<PathBuf> {
     let path = workspace().parent()?.join("shared/data/kube-prometheus");
     path.is_dir().then_some(path)
 }
 
-/// Real snapshots of `vault` or `consul`, or exports of `neuvector`, with what must come out of them, kept beside the repository.
-///
-/// # Errors
-/// In words that they are not there.
+/// Returns the directory of real `vault` or `consul` snapshots or `neuvector` exports, with their
+/// expected results. It is kept next to the repository.
 pub fn data(product: &str) -> Result<PathBuf, String> {
     let path = workspace().join("../shared/data").join(product);
     let why = format!("../shared/data/{product} is missing; it ran on our own fixtures");
@@ -32,7 +32,8 @@ fn servers() -> Result<(), String> {
     all.try_for_each(|(name, version)| crate::peers::server(name, version).map(drop))
 }
 
-/// What some tests need beyond a Linux machine, each there or in words why not.
+/// Checks each prerequisite beyond a plain Linux machine. An error names the affected tests and the
+/// reason.
 pub fn conditions() -> [Result<(), String>; 14] {
     let here = tempfile::tempdir().expect("a directory can be made");
     [
@@ -78,19 +79,13 @@ pub fn conditions() -> [Result<(), String>; 14] {
     ]
 }
 
-/// Whether restic is here, which judges the rules of retention.
-///
-/// # Errors
-/// In words why it is not.
+/// Checks that restic is installed. It is the reference for the retention rules.
 pub fn restic() -> Result<(), String> {
     let ran = std::process::Command::new("restic").arg("version").output();
     ran.map(drop).map_err(|_| "install the package restic".to_owned())
 }
 
-/// Whether the shells are here that complete, and what reads manual pages.
-///
-/// # Errors
-/// In words why not.
+/// Checks that the shells for completion tests and the man page formatter are installed.
 pub fn shells() -> Result<(), String> {
     ["bash", "zsh", "fish", "groff"].into_iter().try_for_each(|program| {
         let ran = std::process::Command::new(program).arg("--version").output();
@@ -98,10 +93,7 @@ pub fn shells() -> Result<(), String> {
     })
 }
 
-/// The library that shows a program another time of day.
-///
-/// # Errors
-/// In words why it is not here.
+/// Returns the path of libfaketime, which fakes a program's wall clock.
 pub fn faketime() -> Result<PathBuf, String> {
     let library =
         format!("/usr/lib/{}-linux-gnu/faketime/libfaketimeMT.so.1", std::env::consts::ARCH);
@@ -109,19 +101,15 @@ pub fn faketime() -> Result<PathBuf, String> {
     if library.exists() { Ok(library) } else { Err("install the package libfaketime".to_owned()) }
 }
 
-/// What makes a program's clock be so many hours ahead.
-///
-/// # Panics
-/// When [`faketime`] is not there.
+/// Returns environment variables that set a program's clock `hours` ahead. Panics if [`faketime`]
+/// is unavailable.
 #[must_use]
 pub fn clock_ahead(hours: u64) -> Vec<(&'static str, String)> {
     clock_off(&format!("+{hours}h"))
 }
 
-/// What makes a program's clock be so many hours behind.
-///
-/// # Panics
-/// When [`faketime`] is not there.
+/// Returns environment variables that set a program's clock `hours` behind. Panics if [`faketime`]
+/// is unavailable.
 #[must_use]
 pub fn clock_behind(hours: u64) -> Vec<(&'static str, String)> {
     clock_off(&format!("-{hours}h"))
@@ -132,15 +120,12 @@ fn clock_off(by: &str) -> Vec<(&'static str, String)> {
     vec![
         ("LD_PRELOAD", library.display().to_string()),
         ("FAKETIME", by.to_owned()),
-        // Only what time of day it is; nothing lasts longer or shorter.
+        // Fake only the wall clock, so that durations are unaffected.
         ("FAKETIME_DONT_FAKE_MONOTONIC", "1".to_owned()),
     ]
 }
 
-/// Whether `systemd-analyze` is here, which checks unit files without running systemd.
-///
-/// # Errors
-/// In words why not.
+/// Checks that `systemd-analyze` is installed. It validates unit files without running systemd.
 pub fn systemd_analyze() -> Result<(), String> {
     let found = std::process::Command::new("systemd-analyze").arg("--version").output();
     match found {
@@ -149,10 +134,7 @@ pub fn systemd_analyze() -> Result<(), String> {
     }
 }
 
-/// Notes that `test` does not show what it should, and why.
-///
-/// # Panics
-/// When the environment says that everything must run.
+/// Reports that `test` was skipped, and why. Panics if `STRONGROOM_E2E=required` is set.
 pub fn skip(test: &str, why: &str) {
     assert!(
         std::env::var_os("STRONGROOM_E2E").is_none_or(|value| value != "required"),
@@ -161,8 +143,8 @@ pub fn skip(test: &str, why: &str) {
     say(&format!("skipped: {test}: {why}"));
 }
 
-/// A line for whoever watches the tests, not caught by the test runner.
+/// Prints a line to standard error, bypassing the test runner's output capture.
 pub fn say(line: &str) {
-    // Nobody watches: nothing is lost.
+    // A failed write means that the output has no reader.
     let _ = writeln!(std::io::stderr(), "{line}");
 }

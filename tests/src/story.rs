@@ -1,5 +1,5 @@
-//! The product's own story, told without a person by `strongroom dev --once`. What it claims is
-//! compared here once more, by code of its own.
+//! Runs the unattended backup and restore scenario of `strongroom dev --once`, and verifies its
+//! result with independent code.
 
 use std::path::Path;
 
@@ -10,10 +10,7 @@ use crate::gate;
 use crate::points::noise;
 use crate::tree::{Tree, assert_same};
 
-/// Tells the story on a directory, and compares what it gives back.
-///
-/// # Panics
-/// When it fails, or anything is not as it was.
+/// Runs the scenario on a directory, and asserts that the restored files equal the source.
 pub async fn tell(source: &Path) {
     let _place = gate::enter().await;
     let directory = TempDir::new().expect("a directory can be made");
@@ -43,10 +40,7 @@ pub async fn tell(source: &Path) {
     }
 }
 
-/// Makes so many small files below a directory, in folders of a hundred.
-///
-/// # Panics
-/// When they cannot be made.
+/// Creates `count` small files under a directory, a hundred per subdirectory.
 pub fn many_files(directory: &Path, count: usize) {
     for number in 0..count {
         let folder = directory.join(format!("{:03}", number / 100));
@@ -58,10 +52,7 @@ pub fn many_files(directory: &Path, count: usize) {
     }
 }
 
-/// Makes a file of so many bytes, of which the second half repeats the first.
-///
-/// # Panics
-/// When it cannot be made.
+/// Creates a file of length `bytes` whose second half repeats the first.
 pub fn big_file(path: &Path, bytes: usize) {
     let mut content = noise(bytes / 2, 44);
     content.extend_from_within(..);

@@ -1,6 +1,7 @@
-//! A corruption sweep: one fault at a time in one file, and what becomes of it. This module makes the
-//! faults and keeps the table; the ones below it know how each kind of file is read, by the product's
-//! own code, and say what it made of the fault.
+//! Corruption sweep: injects one fault at a time into one file, and records the outcome.
+//!
+//! This module generates the faults and tabulates the results. Its submodules read each kind of
+//! file with the production code and classify the outcome.
 
 pub mod agent;
 pub mod archives;
@@ -13,53 +14,52 @@ use std::fmt::Write as _;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-/// Files up to this length have every byte changed.
+/// Files up to this length have every byte corrupted in turn.
 const WHOLE_BYTES_MAX: usize = 64 << 10;
-/// Places of a longer file's payload that are tried, beside every byte of its fields.
+/// Number of sampled offsets in a longer file, in addition to every byte of its fields.
 const SAMPLES: usize = 4_000;
 
-/// A file gets this content, or is removed.
+/// A file's new content, or `None` to delete it.
 pub type Change = (PathBuf, Option<Vec<u8>>);
 
-/// What a reader made of a fault.
+/// How a reader handled a fault.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Verdict {
-    /// It said that the file is bad, and took nothing from it.
+    /// The reader reported the damage and used nothing from the file.
     Refused,
-    /// It said so, and had the same from elsewhere, or made it anew.
+    /// The reader reported the damage, and fetched the data elsewhere or recreated it.
     Repaired,
-    /// Everything reads as before: the byte was of no use, or is there twice.
+    /// The data is unchanged, because the affected bytes are unused or redundant.
     Harmless,
-    /// Something else was read and believed.
+    /// The reader accepted incorrect data.
     Unnoticed(String),
 }
 
-/// A file that is to be damaged.
+/// A file to corrupt.
 #[derive(Debug, Clone)]
 pub struct Subject {
-    /// Where it is.
     pub path: PathBuf,
-    /// What is in it.
+    /// The original contents.
     pub bytes: Vec<u8>,
-    /// Parts of a long file where every byte matters.
+    /// Ranges of a long file in which every byte is tested.
     pub fields: Vec<Range<usize>>,
-    /// Another file of its kind, to take its place or swap with it.
+    /// Another file of the same kind, to replace this one or swap with it.
     pub other: Option<(PathBuf, Vec<u8>)>,
-    /// What was in it before.
+    /// Earlier versions of the contents.
     pub older: Vec<Vec<u8>>,
-    /// A name of its kind that is free, for a second copy.
+    /// An unused, valid name for a duplicate of the file.
     pub free_name: Option<PathBuf>,
 }
 
 impl Subject {
-    /// A file of which only its own content is known.
+    /// Creates a target with no fields, related files or earlier versions.
     #[must_use]
     pub fn new(path: &Path, bytes: Vec<u8>) -> Self {
         let path = path.to_owned();
         Self { path, bytes, fields: vec![], other: None, older: vec![], free_name: None }
     }
 
-    /// Every fault of it; of changed bytes, one of `step`.
+    /// Returns all faults for this file. Only every `step`-th single-byte fault is included.
     #[must_use]
     pub fn faults(&self, step: usize) -> Vec<(String, Vec<Change>)> {
         let put = |bytes: Vec<u8>| vec![(self.path.clone(), Some(bytes))];
@@ -102,7 +102,7 @@ impl Subject {
         faults
     }
 
-    /// Which bytes are changed.
+    /// Returns the offsets of the bytes to corrupt.
     fn places(&self) -> BTreeSet<usize> {
         let length = self.bytes.len();
         if length <= WHOLE_BYTES_MAX {
@@ -114,7 +114,8 @@ impl Subject {
     }
 }
 
-/// One length of each class: nothing, within and at the end of a header, at blocks, all but a little.
+/// Returns one truncation length of each class: empty, inside and at the end of a header, at block
+/// boundaries, and nearly complete.
 fn lengths(length: usize) -> BTreeSet<usize> {
     let mut lengths = BTreeSet::from([0, 1, 8, 31, 63, 64, 65, 511, 512, 513, length / 2]);
     lengths.extend((0..length).step_by(4096.max(length / 32)));
@@ -123,35 +124,34 @@ fn lengths(length: usize) -> BTreeSet<usize> {
     lengths
 }
 
-/// What became of all faults of a kind of file.
+/// Outcomes of all faults for one kind of file.
 #[derive(Debug, Clone, Default)]
 pub struct Row {
-    /// The kind.
+    /// The kind of file.
     pub kind: String,
-    /// Files that were damaged.
+    /// Number of files tested.
     pub files: u64,
-    /// Faults.
+    /// Number of injected faults.
     pub injected: u64,
-    /// Noticed, and nothing taken.
+    /// Number of faults that were detected and rejected.
     pub refused: u64,
-    /// Noticed, and made good.
+    /// Number of faults that were detected and repaired.
     pub repaired: u64,
-    /// Nothing was lost by them.
+    /// Number of faults that had no effect.
     pub harmless: u64,
-    /// Taken for good; each in words.
+    /// Descriptions of the undetected faults.
     pub unnoticed: Vec<String>,
-    /// Undamaged files that were called bad.
+    /// Number of intact files that were reported as damaged.
     pub false_alarms: u64,
 }
 
 impl Row {
-    /// An empty row.
     #[must_use]
     pub fn of(kind: &str) -> Self {
         Self { kind: kind.to_owned(), ..Self::default() }
     }
 
-    /// Counts one fault.
+    /// Records the outcome of one fault.
     pub fn count(&mut self, fault: &str, verdict: Verdict) {
         self.injected += 1;
         match verdict {
@@ -162,7 +162,7 @@ impl Row {
         }
     }
 
-    /// Damages a file in every way, one after the other, and first not at all.
+    /// Checks the intact file first, then injects each fault in turn.
     pub fn sweep(
         &mut self,
         subject: &Subject,
@@ -179,7 +179,7 @@ impl Row {
         }
     }
 
-    /// Adds another row of the same kind.
+    /// Merges another row for the same kind of file.
     pub fn add(&mut self, other: Self) {
         self.files += other.files;
         self.injected += other.injected;
@@ -190,14 +190,15 @@ impl Row {
         self.false_alarms += other.false_alarms;
     }
 
-    /// Whether every fault was noticed or cost nothing, and nothing good was called bad.
+    /// Returns whether faults were injected, all were detected or harmless, and there were no false
+    /// alarms.
     #[must_use]
     pub fn is_good(&self) -> bool {
         self.injected > 0 && self.unnoticed.is_empty() && self.false_alarms == 0
     }
 }
 
-/// The rows as a table for `docs/proof.md`.
+/// Formats the rows as a table for `docs/proof.md`.
 #[must_use]
 pub fn table(rows: &[Row]) -> String {
     let mut text = "| kind of file | files | faults | refused | repaired | harmless | unnoticed | \
@@ -220,10 +221,7 @@ pub fn table(rows: &[Row]) -> String {
     text
 }
 
-/// The files below a directory, with their content.
-///
-/// # Panics
-/// When one cannot be read.
+/// Returns all files under a directory with their contents, sorted by path.
 #[must_use]
 pub fn files_below(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files: Vec<_> = walkdir::WalkDir::new(directory)

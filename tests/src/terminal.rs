@@ -9,10 +9,8 @@ pub const WIDTHS: [u16; 4] = [60, 80, 120, 200];
 /// A live fleet changes between two runs, so a difference must persist to count.
 const ATTEMPTS: usize = 5;
 
-/// Runs a command and returns its standard output: from a pseudo-terminal of this width, or from a pipe.
-///
-/// # Panics
-/// When the command prints nothing.
+/// Runs a command and returns its standard output, from a pseudo-terminal of the given width or
+/// from a pipe. Panics if the command prints nothing.
 pub async fn output(cli: &Cli, arguments: &[&str], width: Option<u16>) -> String {
     let mut command = cli.command_for_people(arguments);
     if let Some(width) = width {
@@ -28,10 +26,8 @@ pub async fn output(cli: &Cli, arguments: &[&str], width: Option<u16>) -> String
     done.stdout.replace("\r\n", "\n")
 }
 
-/// Checks that `run` shows the same rows at every width as with `None`, a pipe. Returns the piped output.
-///
-/// # Errors
-/// The difference, with both outputs.
+/// Checks that `run` shows the same rows at every width as with `None`, a pipe. Returns the piped
+/// output, or an error with the difference and both outputs.
 pub async fn same_rows(mut run: impl AsyncFnMut(Option<u16>) -> String) -> Result<String, String> {
     let mut piped = run(None).await;
     for width in WIDTHS {
@@ -54,7 +50,8 @@ pub fn cells(line: &str) -> impl Iterator<Item = &str> {
     line.split("  ").map(str::trim).filter(|cell| !cell.is_empty())
 }
 
-/// The words of a text. Short numbers such as ages and free space change between runs, so they are all `#`.
+/// Splits a text into words. Short numbers such as ages and free space change between runs, so they
+/// are replaced by `#`.
 fn words(text: &str) -> Vec<&str> {
     let is_number = |word: &str| {
         word.len() < 8

@@ -1,18 +1,16 @@
-//! A small file system of its own, to be filled up. Needs the right to mount; where there is
-//! none the test says that it was skipped.
+//! A small tmpfs for disk-full tests. It requires permission to mount. Without it, tests report
+//! that they were skipped.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-/// A mounted tmpfs; unmounted on drop.
+/// A mounted tmpfs. It is unmounted on drop.
 #[derive(Debug)]
 pub struct Tmpfs(PathBuf);
 
 impl Tmpfs {
-    /// Mounts one of `mebibytes` at `path`, which is made. `None` when that is not permitted.
-    ///
-    /// # Panics
-    /// When the directory cannot be made.
+    /// Creates `path` and mounts a tmpfs of `mebibytes` there. Returns `None` if mounting is not
+    /// permitted.
     #[must_use]
     pub fn mount(path: &Path, mebibytes: u32) -> Option<Self> {
         std::fs::create_dir_all(path).expect("a directory can be made");
@@ -25,25 +23,19 @@ impl Tmpfs {
         done.is_ok_and(|status| status.success()).then(|| Self(path.to_owned()))
     }
 
-    /// Where it is.
+    /// Returns the mount point.
     #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }
 
-    /// Nothing can be written to it any more.
-    ///
-    /// # Panics
-    /// When that fails.
+    /// Remounts the file system read-only.
     pub fn make_read_only(&self) {
         let done = Command::new("mount").args(["-o", "remount,ro"]).arg(&self.0).status();
         assert!(done.is_ok_and(|status| status.success()), "{} stays writable", self.0.display());
     }
 
-    /// Fills it up to the last byte with a file of this name.
-    ///
-    /// # Panics
-    /// When something else than lack of space stops it.
+    /// Fills all free space with a file called `name`. Panics on any error other than a full disk.
     pub fn fill(&self, name: &str) {
         use std::io::Write;
         let mut file =
@@ -62,7 +54,7 @@ impl Tmpfs {
 
 impl Drop for Tmpfs {
     fn drop(&mut self) {
-        // Lazily: a server that is just being killed may still hold a file.
+        // Unmount lazily, because a server that is being killed may still have a file open.
         let _ = Command::new("umount").arg("-l").arg(&self.0).status();
     }
 }

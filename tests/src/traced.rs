@@ -1,6 +1,8 @@
-//! A program of the product that is killed at a durable step of its own: strace holds it for a moment
-//! whenever it is about to change a name or to sync, and says what it is about to do. Nothing in the
-//! product knows of it, so that every program can be ended anywhere, as it is shipped.
+//! Kills a program just before a chosen durable step, using strace.
+//!
+//! strace briefly delays each system call that changes a directory entry or syncs, and reports it
+//! first. The product needs no instrumentation, so any program can be killed at any step as
+//! shipped.
 
 use std::io::{Read, Seek, SeekFrom};
 use std::path::{Path, PathBuf};
@@ -12,62 +14,61 @@ use storage::disk::steps::{self, Action};
 
 use crate::process::{Process, wait_gone};
 
-/// What is held and shown. Bytes written are not: what a killed process wrote stays.
+/// System calls that are delayed and reported. Writes are excluded, because the data that a killed
+/// process wrote is kept.
 const CALLS: &str = "fsync,fdatasync,syncfs,rename,renameat,renameat2,unlink,unlinkat,mkdir,mkdirat,\
                      link,linkat,symlink,symlinkat,ftruncate";
-/// For how long each is held, in microseconds: enough for the test to be told, and to kill.
+/// Delay of each call, in microseconds. It is long enough for the test to see the call and kill the
+/// process.
 const HELD_MICROS: u64 = 15_000;
-/// The longest that a step may be waited for.
+/// Maximum time to wait for a step.
 const PATIENCE: Duration = Duration::from_secs(60);
 
-/// A step that a program was about to do.
+/// A file system operation that a program was about to perform.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Step {
     thread: i32,
-    /// What is done.
     pub action: Action,
-    /// To which file or directory.
+    /// The affected file or directory.
     pub path: PathBuf,
-    /// Its new name.
+    /// The new path, for a rename.
     pub to: Option<PathBuf>,
 }
 
 impl Step {
-    /// As the steps of a coordinator's files are called.
+    /// Returns the step's name, in the format used for a coordinator's durable steps.
     #[must_use]
     pub fn name(&self) -> String {
         steps::name(self.action, &self.path, self.to.as_deref())
     }
 }
 
-/// Says at which step a program is to end.
+/// Selects the step before which a program is killed.
 pub type Last<'a> = Box<dyn FnMut(&Step) -> bool + Send + 'a>;
 
-/// How a program ended that was watched.
+/// How a traced program ended.
 #[derive(Debug)]
 pub enum Ended {
-    /// Killed before this was done.
+    /// It was killed before this step.
     Before(Step),
-    /// By itself.
+    /// It exited on its own.
     Alone(ExitStatus),
 }
 
-/// A running program that is watched.
+/// A program running under strace.
 pub struct Traced {
     process: Option<Process>,
-    /// What strace writes, and how far it was read.
+    /// The strace output file, of which `read` bytes have been consumed.
     trace: PathBuf,
     read: u64,
-    /// The line that is not at its end yet.
+    /// The current incomplete line.
     line: String,
     line_told: bool,
 }
 
 impl Traced {
-    /// Starts a command; its output goes to `log`, and beside it what strace says.
-    ///
-    /// # Panics
-    /// When strace is not there.
+    /// Starts a command under strace. Its output goes to `log`, and the trace to a file next to it.
+    /// Panics if strace is missing.
     #[must_use]
     pub fn start(name: &str, command: &Command, log: &Path) -> Self {
         let trace = log.with_extension("strace");
@@ -90,7 +91,7 @@ impl Traced {
         Self { process: Some(process), trace, read: 0, line: String::new(), line_told: false }
     }
 
-    /// The steps that were begun since this was last asked.
+    /// Returns the steps that have started since the last call.
     fn news(&mut self) -> Vec<Step> {
         let mut file = std::fs::File::open(&self.trace).expect("strace's file");
         file.seek(SeekFrom::Start(self.read)).expect("a plain file");
@@ -113,10 +114,8 @@ impl Traced {
         steps
     }
 
-    /// Kills the program when it is about to do the first step that `is_last` says yes to.
-    ///
-    /// # Panics
-    /// When it neither comes there nor ends for a long time.
+    /// Kills the program just before the first step for which `is_last` returns true. Panics if it
+    /// neither reaches that step nor exits in time.
     pub async fn kill_before(mut self, mut is_last: Last<'_>) -> Ended {
         let started = Instant::now();
         loop {
@@ -124,14 +123,14 @@ impl Traced {
             if let Some(step) = last {
                 let thread = Pid::from_raw(step.thread).expect("a thread has a number");
                 let program = program_of(thread);
-                // It may have ended by itself in this very moment.
+                // The process may have just exited.
                 let _ = kill_process(thread, Signal::KILL);
                 let mut process = self.process.take().expect("it runs");
                 while process.ended().is_none() {
                     assert!(started.elapsed() < 2 * PATIENCE, "it outlives SIGKILL");
                     tokio::time::sleep(Duration::from_millis(1)).await;
                 }
-                // strace now and then ends first.
+                // strace sometimes exits before the program does.
                 wait_gone(program.unwrap_or(thread));
                 return Ended::Before(step);
             }
@@ -146,7 +145,7 @@ impl Traced {
 
 impl Drop for Traced {
     fn drop(&mut self) {
-        // strace would leave it running.
+        // Killing strace alone would leave the program running.
         let Some(process) = &self.process else { return };
         let id = process.id();
         let children = std::fs::read_to_string(format!("/proc/{id}/task/{id}/children"));
@@ -159,7 +158,7 @@ impl Drop for Traced {
     }
 }
 
-/// The process that a thread is of, while it lives.
+/// Returns the process that a live thread belongs to.
 fn program_of(thread: Pid) -> Option<Pid> {
     let status = std::fs::read_to_string(format!("/proc/{}/status", thread.as_raw_nonzero()));
     let status = status.ok()?;
@@ -167,7 +166,7 @@ fn program_of(thread: Pid) -> Option<Pid> {
     group.trim().parse().ok().and_then(Pid::from_raw)
 }
 
-/// Reads a line, or as much of one as strace writes before it lets the program go on.
+/// Parses a line of strace output, or the partial line that strace writes before the call proceeds.
 fn parse(line: &str) -> Option<Step> {
     let (thread, rest) = line.trim_start().split_once(' ')?;
     let (call, arguments) = rest.trim_start().split_once('(')?;
@@ -189,7 +188,8 @@ fn parse(line: &str) -> Option<Step> {
     Some(Step { thread: thread.parse().ok()?, action, path, to })
 }
 
-/// The paths that a call was given: of a descriptor `3</the/path>`, or in quotes, there below it.
+/// Extracts a call's paths, from descriptors such as `3</the/path>` and from quoted strings. A
+/// quoted path is resolved against the preceding descriptor.
 fn paths(arguments: &str) -> Vec<PathBuf> {
     let mut found: Vec<PathBuf> = Vec::new();
     let mut base: Option<PathBuf> = None;
@@ -206,7 +206,7 @@ fn paths(arguments: &str) -> Vec<PathBuf> {
         }
         rest = &inside[end + 1..];
     }
-    // Only a descriptor.
+    // A descriptor with no quoted path after it.
     found.extend(base);
     found
 }

@@ -1,5 +1,5 @@
-//! The tests' own look at a directory tree: kinds, bytes, modes, owners, link targets, times,
-//! hard links and extended attributes, compared by path. Shares no code with the product.
+//! Independent comparison of directory trees by path: file types, contents, modes, owners, link
+//! targets, times, hard links and extended attributes. It shares no code with the product.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -10,7 +10,7 @@ use std::path::Path;
 
 use sha2::{Digest, Sha256};
 
-/// A tree as it was when it was read; the root is the empty path.
+/// A snapshot of a directory tree. The root has the empty path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tree(BTreeMap<Vec<u8>, Entry>);
 
@@ -23,16 +23,13 @@ struct Entry {
     size: u64,
     digest: Option<[u8; 32]>,
     target: Option<Vec<u8>>,
-    /// The first path of the same file.
+    /// For a hard-linked file, the first path with the same inode.
     same_file_as: Option<Vec<u8>>,
     attributes: BTreeMap<Vec<u8>, Vec<u8>>,
 }
 
 impl Tree {
-    /// Reads a tree.
-    ///
-    /// # Panics
-    /// When something in it cannot be read.
+    /// Reads the tree under `root`.
     #[must_use]
     pub fn read(root: &Path) -> Self {
         let mut first_names: BTreeMap<(u64, u64), Vec<u8>> = BTreeMap::new();
@@ -67,24 +64,24 @@ impl Tree {
         Self(entries)
     }
 
-    /// Number of entries, the root included.
+    /// Returns the number of entries, including the root.
     #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
-    /// Whether there is nothing but the root.
+    /// Returns whether the tree contains only the root.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.len() <= 1
     }
 
-    /// All paths, as bytes.
+    /// Returns all paths as bytes.
     pub fn paths(&self) -> impl Iterator<Item = &[u8]> {
         self.0.keys().map(Vec::as_slice)
     }
 
-    /// What differs, in words; empty if nothing does.
+    /// Describes the differences, one per line. Returns an empty string if the trees are equal.
     #[must_use]
     pub fn differences(&self, other: &Self) -> String {
         let mut text = String::new();
@@ -98,7 +95,7 @@ impl Tree {
             };
             for (what, same) in [
                 ("kind", ours.kind == theirs.kind),
-                // A symbolic link's own mode means nothing.
+                // A symbolic link's own mode is irrelevant.
                 ("mode", ours.mode == theirs.mode || ours.target.is_some()),
                 ("owner", ours.owner == theirs.owner),
                 ("modification time", ours.modified == theirs.modified),
@@ -120,10 +117,7 @@ impl Tree {
     }
 }
 
-/// Asserts that two trees are equal.
-///
-/// # Panics
-/// When they are not; says where.
+/// Asserts that two trees are equal. The panic message lists the differences.
 #[track_caller]
 pub fn assert_same(expected: &Tree, found: &Tree) {
     let differences = expected.differences(found);

@@ -1,5 +1,7 @@
-//! Real servers of Vault on loopback, with Raft. `front` stands before each and can hold or cut its snapshots; `made`
-//! writes states that no server here could, and `stub` serves them.
+//! Runs real Vault servers with Raft storage on loopback.
+//!
+//! Submodules provide a proxy for each node that can delay or cut snapshot downloads, synthetic
+//! snapshots that no server here could produce, and a stub server that serves them.
 
 pub mod front;
 pub mod made;
@@ -18,56 +20,54 @@ use crate::wait::{until, until_so};
 use crate::{peers, web};
 use front::Tap;
 
-/// The newest first.
+/// The tested Vault versions, newest first.
 pub const VERSIONS: [&str; 3] = ["2.0.1", "1.21.4", "1.19.0"];
-/// As on KubeVault's page: it takes snapshots, and restores none.
+/// The policy from KubeVault's documentation, which allows taking snapshots but not restoring them.
 pub const SAMPLE_POLICY: &str = r#"path "sys/storage/raft/snapshot" { capabilities = ["read"] }
 path "sys/storage/raft/snapshot-force" { capabilities = ["read"] }"#;
 
-/// How one is set up.
+/// Configuration of a test Vault cluster.
 #[derive(Clone, Default)]
 pub struct Plan {
-    /// None: the newest.
+    /// The Vault version, or `None` for the newest.
     pub version: Option<&'static str>,
-    /// How many; one at least.
+    /// Number of nodes. At least one is started.
     pub nodes: usize,
-    /// Whether it speaks TLS, with a certificate for `vault.test` and 127.0.0.1.
+    /// Whether to use TLS, with a certificate for `vault.test` and 127.0.0.1.
     pub has_tls: bool,
-    /// Whether the nodes find each other by themselves.
+    /// Whether the nodes join each other automatically with `retry_join`.
     pub retries_join: bool,
-    /// In place of Raft.
+    /// A storage stanza to use instead of Raft.
     pub storage: Option<String>,
-    /// More of each node's config.
+    /// Additional configuration for each node.
     pub more: String,
 }
 
 struct Node {
-    /// Its listener, its cluster's, and its front's.
+    /// Ports of the API listener, the cluster listener and the proxy.
     ports: [Port; 3],
     process: Option<Process>,
     _front: Option<AbortOnDropHandle<()>>,
 }
 
-/// The nodes of one Vault.
+/// A running Vault cluster.
 pub struct Vault {
     nodes: Vec<Node>,
     directory: TempDir,
     program: PathBuf,
     plan: Plan,
     client: reqwest::Client,
-    /// Its snapshots on their way.
+    /// Intercepts snapshot downloads.
     pub tap: Tap,
-    /// In hex.
+    /// The unseal keys, in hex.
     pub keys: Vec<String>,
     /// The root token.
     pub root: String,
 }
 
 impl Vault {
-    /// Starts its nodes, and initialises none; `None`, said aloud, where the program cannot be had.
-    ///
-    /// # Panics
-    /// When it does not start.
+    /// Starts the nodes without initializing them. Reports the test as skipped and returns `None`
+    /// if Vault is unavailable.
     pub async fn empty(test: &str, plan: Plan) -> Option<Self> {
         let program = peers::server("vault", plan.version.unwrap_or(VERSIONS[0]));
         let program = program.inspect_err(|why| crate::skip::skip(test, why)).ok()?;
@@ -89,10 +89,8 @@ impl Vault {
         Some(vault)
     }
 
-    /// One that serves, opened by 3 of 5 keys, with `secret/` of version 2 and `legacy/` of version 1.
-    ///
-    /// # Panics
-    /// When it does not come so far.
+    /// Starts an initialized, unsealed cluster with a threshold of 3 of 5 keys, KV version 2 at
+    /// `secret/`, and KV version 1 at `legacy/`.
     pub async fn start(test: &str, plan: Plan) -> Option<Self> {
         let mut vault = Self::empty(test, plan).await?;
         vault.initialise(5, 3).await;
@@ -104,10 +102,7 @@ impl Vault {
         Some(vault)
     }
 
-    /// Makes one Vault of its nodes.
-    ///
-    /// # Panics
-    /// When it does not come so far.
+    /// Initializes the first node, joins the others to it, and unseals all of them.
     pub async fn initialise(&mut self, shares: u8, threshold: u8) {
         let counts = match self.plan.more.contains("seal ") {
             true => json!({"recovery_shares": 1, "recovery_threshold": 1}),
@@ -132,7 +127,7 @@ impl Vault {
         self.leader().await;
     }
 
-    /// Waits until a majority is more than the first node.
+    /// Waits until all nodes are voters, so that a quorum needs more than the first node.
     pub async fn all_vote(&self) {
         let quick = json!({"server_stabilization_time": "1s"});
         self.call("POST", "sys/storage/raft/autopilot/configuration", quick).await;
@@ -145,10 +140,7 @@ impl Vault {
         .await;
     }
 
-    /// Starts a node on what its storage has.
-    ///
-    /// # Panics
-    /// When it does not start.
+    /// Starts a node with its existing storage.
     pub async fn start_node(&mut self, node: usize) {
         let (home, [own, cluster, _]) =
             (self.path(&format!("node-{node}")), &self.nodes[node].ports);
@@ -187,7 +179,7 @@ impl Vault {
         until("Vault answers", async || self.standing(node).await).await;
     }
 
-    /// Where others reach a node.
+    /// Returns the URL at which clients and peers reach a node.
     #[must_use]
     pub fn address(&self, node: usize) -> String {
         match (self.plan.has_tls, &self.nodes[node].ports) {
@@ -196,28 +188,25 @@ impl Vault {
         }
     }
 
-    /// Of all nodes.
+    /// Returns the URLs of all nodes.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         (0..self.nodes.len()).map(|node| self.address(node)).collect()
     }
 
-    /// A file of its directory.
+    /// Returns the path of a file in the cluster's directory.
     #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }
 
-    /// Writes one.
-    ///
-    /// # Panics
-    /// When it cannot.
+    /// Writes a file in the cluster's directory and returns its path.
     pub fn file(&self, name: &str, text: &str) -> PathBuf {
         std::fs::write(self.path(name), text).expect("a file can be made");
         self.path(name)
     }
 
-    /// Writes `init.json` with its keys as they are now.
+    /// Writes `init.json` with the current keys.
     pub fn keys_file(&self) -> PathBuf {
         self.file(
             "init.json",
@@ -225,7 +214,7 @@ impl Vault {
         )
     }
 
-    /// The vendor's own program, as root, at the leader.
+    /// Builds a `vault` CLI command that calls the leader with the root token.
     pub async fn command(&self, arguments: &[&str]) -> std::process::Command {
         let mut command = std::process::Command::new(&self.program);
         command
@@ -235,7 +224,7 @@ impl Vault {
         command
     }
 
-    /// Asks one node, past its front.
+    /// Sends a request directly to one node, bypassing its proxy.
     pub async fn ask(
         &self,
         node: usize,
@@ -259,21 +248,21 @@ impl Vault {
             .await
     }
 
-    /// What `sys/seal-status` says.
+    /// Returns a node's `sys/seal-status` response.
     pub async fn standing(&self, node: usize) -> Option<Value> {
         self.ask(node, "GET", "sys/seal-status", "", &Value::Null)
             .await
             .map(|(_, standing)| standing)
     }
 
-    /// Gives a node these keys once.
+    /// Submits each of these unseal keys to a node once.
     pub async fn give(&self, node: usize, keys: &[String]) {
         for key in keys {
             self.ask(node, "POST", "sys/unseal", "", &json!({"key": key})).await;
         }
     }
 
-    /// Gives a node its keys until it is open.
+    /// Submits unseal keys until the node is unsealed.
     pub async fn unseal(&self, node: usize) {
         until_so("the node is unsealed", async || {
             let standing = self.standing(node).await.unwrap_or_default();
@@ -286,13 +275,13 @@ impl Vault {
         .await;
     }
 
-    /// Whether a node says that it serves as leader.
+    /// Returns whether a node reports that it is the active node.
     pub async fn claims_office(&self, node: usize) -> bool {
         let health = self.ask(node, "GET", "sys/health", "", &Value::Null).await;
         health.is_some_and(|(status, _)| status == 200)
     }
 
-    /// The node that serves as leader, but for one.
+    /// Waits for an active node other than `not`, and returns it.
     pub async fn leader_but(&self, not: Option<usize>) -> usize {
         until("a node leads", async || {
             for node in (0..self.nodes.len()).filter(|node| Some(*node) != not) {
@@ -305,12 +294,13 @@ impl Vault {
         .await
     }
 
-    /// The node that serves as leader.
+    /// Waits for an active node and returns it.
     pub async fn leader(&self) -> usize {
         self.leader_but(None).await
     }
 
-    /// Asks the leader as root, until it says yes or that there is no such thing.
+    /// Sends a request to the leader with the root token, and retries until it succeeds or
+    /// returns 404.
     pub async fn call(&self, method: &str, path: &str, body: Value) -> Value {
         until(&format!("{method} {path} is done"), async || {
             let (status, answer) =
@@ -320,7 +310,7 @@ impl Vault {
         .await
     }
 
-    /// Writes a secret; all mounts but `legacy/` have versions.
+    /// Writes a secret. All mounts except `legacy/` use KV version 2.
     pub async fn put(&self, path: &str, data: Value) {
         match path.split_once('/') {
             Some((mount, rest)) if mount != "legacy" => {
@@ -330,7 +320,7 @@ impl Vault {
         };
     }
 
-    /// The fields of a secret; null where it gives none.
+    /// Returns a secret's fields, or null if there are none.
     pub async fn get(&self, path: &str) -> Value {
         match path.split_once('/') {
             Some((mount, rest)) if mount != "legacy" => {
@@ -341,10 +331,7 @@ impl Vault {
         }
     }
 
-    /// A new token with this policy and the default one.
-    ///
-    /// # Panics
-    /// When there is none.
+    /// Creates a token with this policy and the default policy.
     pub async fn token(&self, name: &str, policy: &str) -> String {
         self.call("POST", &format!("sys/policies/acl/{name}"), json!({"policy": policy})).await;
         let made = self
@@ -353,10 +340,7 @@ impl Vault {
         made["auth"]["client_token"].as_str().expect("a token").to_owned()
     }
 
-    /// Makes new unseal keys, and returns those of before.
-    ///
-    /// # Panics
-    /// When there are none.
+    /// Generates new unseal keys and returns the old ones.
     pub async fn rekey(&mut self) -> Vec<String> {
         let begun = self
             .call("POST", "sys/rekey/init", json!({"secret_shares": 5, "secret_threshold": 3}))
@@ -373,12 +357,12 @@ impl Vault {
         )
     }
 
-    /// Sends a node a signal.
+    /// Sends a signal to a node.
     pub fn signal(&mut self, node: usize, signal: Signal) {
         self.nodes[node].process.iter_mut().for_each(|process| process.signal(signal));
     }
 
-    /// SIGKILL.
+    /// Kills a node with SIGKILL.
     pub fn kill(&mut self, node: usize) {
         self.nodes[node].process.take().into_iter().for_each(Process::kill);
     }
@@ -390,7 +374,8 @@ impl Drop for Vault {
     }
 }
 
-/// Writes a CA and what it certifies: a name, and loopback for the tests' own client. Returns the CA.
+/// Writes a CA and a server certificate for `vault.test` and, for the tests' client, loopback.
+/// Returns the CA certificate.
 fn certify(directory: &Path) -> String {
     let mut ca = rcgen::CertificateParams::default();
     ca.is_ca = rcgen::IsCa::Ca(rcgen::BasicConstraints::Unconstrained);

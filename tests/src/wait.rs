@@ -1,27 +1,21 @@
-//! Waiting for facts: ask, and ask again, until it is so or a deadline has passed. Nothing in
-//! these tests sleeps in the hope that something has happened meanwhile.
+//! Polling helpers that wait until a condition holds or a deadline passes. Tests use them instead
+//! of fixed sleeps.
 
 use std::time::{Duration, Instant};
 
-/// Enough for anything that takes seconds on a machine that does nothing else; the tests' machine
-/// does.
+/// The default timeout. It is generous enough for operations that take seconds on an idle machine
+/// to finish on a busy one.
 pub const PATIENCE: Duration = Duration::from_secs(90);
-/// Between two questions, at least and at most. What costs much to ask, as by a program of its own, is asked
-/// less often: it would keep from happening what is waited for.
+/// Minimum and maximum delay between polls. Expensive checks, such as those that run a program, are
+/// polled less often so that they do not starve the awaited operation.
 const PAUSE: (Duration, Duration) = (Duration::from_millis(25), Duration::from_millis(500));
 
-/// Waits until `ask` gives something.
-///
-/// # Panics
-/// When it has not after [`PATIENCE`].
+/// Polls `ask` until it returns `Some`. Panics after [`PATIENCE`].
 pub async fn until<T>(what: &str, ask: impl AsyncFnMut() -> Option<T>) -> T {
     until_in(PATIENCE, what, ask).await
 }
 
-/// The same with another deadline.
-///
-/// # Panics
-/// When it has passed.
+/// Polls `ask` until it returns `Some`. Panics after `deadline`.
 pub async fn until_in<T>(
     deadline: Duration,
     what: &str,
@@ -38,10 +32,7 @@ pub async fn until_in<T>(
     }
 }
 
-/// Waits until `ask` says yes.
-///
-/// # Panics
-/// When it has not after [`PATIENCE`].
+/// Polls `ask` until it returns true. Panics after [`PATIENCE`].
 pub async fn until_so(what: &str, mut ask: impl AsyncFnMut() -> bool) {
     until(what, async || ask().await.then_some(())).await;
 }

@@ -1,4 +1,5 @@
-//! HTTP of the tests' own: a client for Vault and Consul, and a server that answers as a test says.
+//! HTTP helpers for tests: a client for Vault and Consul, and a server whose responses the test
+//! controls.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,10 +17,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use crate::ports::Port;
 
-/// A client that trusts this CA alone, follows nobody, and keeps no connection.
-///
-/// # Panics
-/// When the CA is no PEM.
+/// Returns a client that trusts only `ca`, follows no redirects and pools no connections.
 #[must_use]
 pub fn client(ca: Option<&str>) -> reqwest::Client {
     proto::tls::install_crypto_provider();
@@ -28,19 +26,21 @@ pub fn client(ca: Option<&str>) -> reqwest::Client {
     client.redirect(reqwest::redirect::Policy::none()).tls_certs_only(ca).build().expect("a client")
 }
 
-/// Status and JSON; `None` where nobody answers in so many seconds.
+/// Sends a request and returns the status and JSON body, or `None` if there is no response within
+/// `seconds`.
 pub async fn ask(request: reqwest::RequestBuilder, seconds: u64) -> Option<(u16, Value)> {
     let response = request.timeout(Duration::from_secs(seconds)).send().await.ok()?;
     let status = response.status().as_u16();
     Some((status, serde_json::from_slice(&response.bytes().await.ok()?).unwrap_or_default()))
 }
 
-/// Takes the body of an answer, part by part. An error breaks the connection; dropped, it ends the body properly.
+/// Sends a response body in chunks. Sending an error breaks the connection, and dropping the sender
+/// ends the body normally.
 pub type Parts = mpsc::Sender<std::io::Result<Bytes>>;
-/// An answer whose body is still to come.
+/// A response with a streamed body.
 pub type Answer = http::Response<mpsc::Receiver<std::io::Result<Bytes>>>;
 
-/// An answer, and what takes its body.
+/// Returns a streaming response and the sender for its body.
 #[must_use]
 pub fn flowing(status: u16) -> (Answer, Parts) {
     let (parts, body) = mpsc::channel(2);
@@ -49,7 +49,7 @@ pub fn flowing(status: u16) -> (Answer, Parts) {
     (answer, parts)
 }
 
-/// An answer that is all there.
+/// Returns a response with a complete body.
 #[must_use]
 pub fn whole(status: u16, body: impl Into<Bytes>) -> Answer {
     let (answer, parts) = flowing(status);
@@ -57,10 +57,8 @@ pub fn whole(status: u16, body: impl Into<Bytes>) -> Answer {
     answer
 }
 
-/// Serves on a port until it is dropped. Where `answer` has none, the connection is broken.
-///
-/// # Panics
-/// When the port is taken.
+/// Serves on a port until the handle is dropped. If `answer` returns `None`, the connection is
+/// aborted.
 pub async fn serve<F>(
     port: &Port,
     answer: impl Fn(http::Request<Bytes>) -> F + Send + Sync + 'static,

@@ -1,4 +1,4 @@
-//! An admission webhook over HTTPS that refuses what a test says, as a policy engine would.
+//! An HTTPS admission webhook that denies objects chosen by the test, as a policy engine would.
 
 use std::sync::Arc;
 
@@ -18,11 +18,8 @@ use tokio_rustls::rustls::ServerConfig;
 use tokio_rustls::rustls::crypto::ring;
 use tokio_rustls::rustls::pki_types::PrivateKeyDer;
 
-/// Starts a webhook that refuses objects of this name with these words, and returns its
-/// `clientConfig`. It ends with the test's runtime.
-///
-/// # Panics
-/// When it cannot listen.
+/// Starts a webhook that denies objects called `name` with the message `words`, and returns its
+/// `clientConfig`. It stops with the test's runtime.
 pub async fn refusing(name: &'static str, words: &'static str) -> Value {
     let made = generate_simple_self_signed(vec!["127.0.0.1".to_owned()]).expect("a certificate");
     let key = PrivateKeyDer::try_from(made.signing_key.serialize_der()).expect("a key");
@@ -44,7 +41,7 @@ pub async fn refusing(name: &'static str, words: &'static str) -> Value {
                 let answer =
                     hyper::service::service_fn(move |request| review(request, name, words));
                 let builder = Builder::new(TokioExecutor::new());
-                // A connection that breaks is the other end's business.
+                // Connection errors are for the client to handle.
                 let _ = builder.serve_connection(TokioIo::new(stream), answer).await;
             });
         }

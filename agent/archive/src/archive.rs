@@ -1,5 +1,8 @@
-//! The archive around a state, the same for Vault and Consul: gzip, tar, `meta.json`, `state.bin`, `SHA256SUMS`, and
-//! for Vault `SHA256SUMS.sealed`. It is read to its very end, for servers answer 200 whatever they then send.
+//! Parses and validates the snapshot archive format that Vault and Consul share: a gzipped tar of
+//! `meta.json`, `state.bin`, `SHA256SUMS` and, for Vault, `SHA256SUMS.sealed`.
+//!
+//! The archive is always read to the end, because servers respond with status 200 even if the
+//! transfer then fails.
 
 use std::collections::BTreeMap;
 use std::io::{self, BufRead, BufReader, Read};
@@ -11,22 +14,23 @@ use sha2::{Digest, Sha256};
 use crate::Flaw;
 
 pub(crate) const SEALED_SUMS: &str = "SHA256SUMS.sealed";
-/// Servers read 8 KiB of these.
+/// Maximum size of a member other than `state.bin`. The servers themselves read 8 KiB of these
+/// members.
 const SMALL_BYTES_MAX: u64 = 1 << 20;
 const BLOCK: u64 = 512;
-/// No tar program fills up with more.
+/// Maximum padding after the last member. No tar implementation writes more.
 const PADDING_MAX: u64 = 1 << 20;
 pub(crate) const BUFFER: usize = 256 << 10;
 
-/// What `meta.json` says.
+/// The contents of `meta.json`.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(rename_all = "PascalCase")]
 pub struct Meta {
-    /// Of the newest write that the state has for sure.
+    /// Raft index of the newest write that the state is guaranteed to include.
     pub index: u64,
-    /// Of that write.
+    /// Raft term of that write.
     pub term: u64,
-    /// Bytes of `state.bin`.
+    /// Size of `state.bin` in bytes.
     pub size: u64,
     version: u64,
     #[serde(default)]
@@ -39,44 +43,43 @@ struct Configuration {
     servers: Option<Vec<Server>>,
 }
 
-/// A member of the cluster that a snapshot is of.
+/// A member of the Raft cluster from which the snapshot was taken.
 #[derive(Debug, Clone, Deserialize, Serialize)]
 pub struct Server {
-    /// Its name in Raft.
+    /// Raft server ID.
     #[serde(rename(deserialize = "ID"))]
     pub id: String,
-    /// Where the others reach it.
+    /// Raft peer address.
     #[serde(rename(deserialize = "Address"))]
     pub address: String,
 }
 
 impl Meta {
-    /// The members of the cluster.
+    /// Returns the members of the Raft cluster.
     #[must_use]
     pub fn servers(&self) -> &[Server] {
         self.configuration.servers.as_deref().unwrap_or_default()
     }
 }
 
-/// An archive whose members are whole.
+/// An archive whose members passed their checksums.
 #[derive(Debug, Clone)]
 pub struct Archive {
-    /// What it says of itself.
     pub meta: Meta,
-    /// When it was written, in seconds since 1970 by the server's clock.
+    /// Creation time in Unix seconds, according to the server's clock.
     pub taken: u64,
-    /// How it differs from what servers write.
+    /// How the packaging differs from a server-written archive, if it does.
     pub repacked: Option<&'static str>,
     pub(crate) sums: Vec<u8>,
     pub(crate) sealed_sums: Option<Vec<u8>>,
-    /// Where `state.bin` begins in the tar.
+    /// Offset of `state.bin` in the tar stream.
     pub(crate) state_at: u64,
 }
 
-/// The tar in a file.
+/// Reads the tar stream of a snapshot file, decompressing it if necessary.
 pub(crate) enum Tar<R> {
     Packed(Box<GzDecoder<BufReader<R>>>),
-    /// As a browser may save it.
+    /// Uncompressed, as a browser may save it.
     Plain(BufReader<R>),
 }
 
@@ -127,7 +130,7 @@ fn looks_like(head: &[u8]) -> &'static str {
     }
 }
 
-/// Counts and sums what is read, and remembers whether there was no more.
+/// A reader that counts bytes, optionally hashes them, and records EOF.
 struct Counted<R> {
     from: R,
     bytes: u64,
@@ -156,7 +159,7 @@ struct Members {
     small: BTreeMap<&'static str, Vec<u8>>,
     state: Option<State>,
     taken: u64,
-    /// Where the last one ends in the tar.
+    /// Offset of the end of the last member in the tar stream.
     end: u64,
     order: Vec<&'static str>,
 }
@@ -165,14 +168,15 @@ struct State {
     at: u64,
     bytes: u64,
     sum: [u8; 32],
-    /// What its reader found: a wrong sum says better what happened.
+    /// The state parser's error. It is deferred because a checksum mismatch is the more useful
+    /// diagnosis.
     flaw: Option<Flaw>,
 }
 
 const NAMES: [&str; 4] = ["meta.json", "state.bin", "SHA256SUMS", SEALED_SUMS];
 
-/// Reads an archive to its end, and hands its state to `state` on the way. What that saw counts only if this ends
-/// well.
+/// Reads an archive to the end, streaming `state.bin` to the `state` callback. The data passed to
+/// the callback is valid only if this returns `Ok`.
 pub(crate) fn read(
     from: impl Read,
     state: &mut dyn FnMut(&mut dyn BufRead) -> Result<(), Flaw>,
@@ -264,7 +268,8 @@ fn members<R: Read>(
     Ok(members)
 }
 
-/// Reads what follows the last member; says how the archive differs from what servers write.
+/// Validates the data after the last member. Returns how the packaging differs from a
+/// server-written archive, if it does.
 fn end<R: Read>(
     rest: &mut Counted<Tar<R>>,
     members: &Members,
@@ -287,7 +292,7 @@ fn end<R: Read>(
     }
     Ok(match padding == 2 * BLOCK {
         true if NAMES.starts_with(&members.order) => None,
-        // Whatever is missing is told by its name.
+        // The caller reports missing members by name.
         true if members.order.len() < 3 => None,
         true => Some("its members are in the wrong order"),
         false => Some("the tar archive ends with more than two empty blocks"),

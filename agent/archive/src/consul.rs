@@ -1,5 +1,5 @@
-//! What is in a snapshot of Consul: keys with their values, and the token that may do everything. All of it is in
-//! clear there.
+//! Extracts KV entries and the ACL management token from a Consul snapshot, which stores both in
+//! plaintext.
 
 use rmpv::Value;
 use zeroize::Zeroizing;
@@ -8,19 +8,19 @@ use crate::records::Record;
 use crate::{Flaw, Mark, Product, Snapshot, mark};
 
 const TOKEN: u8 = 17;
-/// The policy `global-management`.
+/// ID of the `global-management` policy.
 const MANAGEMENT: &[u8] = b"00000000-0000-0000-0000-000000000001";
 
-/// One key of the key-value store.
+/// An entry of the Consul KV store.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Key {
-    /// Its whole name; that of a folder ends with `/`.
+    /// Full key. Folder keys end with `/`.
     pub name: Vec<u8>,
-    /// Any bytes.
+    /// Arbitrary bytes.
     pub value: Zeroizing<Vec<u8>>,
-    /// A number that is its users' to give a meaning.
+    /// Opaque, application-defined flags.
     pub flags: u64,
-    /// The index of its last change.
+    /// Raft index of the last modification.
     pub modify_index: u64,
 }
 
@@ -29,7 +29,8 @@ fn field<'v>(record: &'v Value, name: &str) -> Option<&'v Value> {
     fields.find(|(key, _)| key.as_slice() == Some(name.as_bytes())).map(|(_, value)| value)
 }
 
-/// Strings are in MessagePack's old form, in which they are any bytes.
+/// Returns a string field as bytes. Consul uses the old MessagePack format, in which strings need
+/// not be UTF-8.
 fn bytes<'v>(record: &'v Value, name: &str) -> &'v [u8] {
     field(record, name).and_then(Value::as_slice).unwrap_or_default()
 }
@@ -45,14 +46,14 @@ impl Key {
         })
     }
 
-    /// Of its value and flags.
+    /// Returns the fingerprint of the value and flags.
     #[must_use]
     pub fn mark(&self) -> Mark {
         mark(&[&self.value, &self.flags.to_be_bytes()])
     }
 }
 
-/// What a type of records is called, where that is known.
+/// Returns the display name of a record type, if it is known.
 #[must_use]
 pub const fn type_name(kind: u8) -> Option<&'static str> {
     Some(match kind {
@@ -71,11 +72,11 @@ pub const fn type_name(kind: u8) -> Option<&'static str> {
 }
 
 impl Snapshot {
-    /// Hands over each of Consul's keys. Returns the token from `consul acl bootstrap`, or where that was deleted
-    /// another that may do everything and never ends; none where there are no ACLs.
+    /// Calls `see` for each KV entry and returns the oldest non-expiring management token, or
+    /// `None` if there are no ACLs. This is the token from `consul acl bootstrap` unless that was
+    /// deleted.
     ///
-    /// # Errors
-    /// When it is Vault's, or cannot be read again.
+    /// Fails for a Vault snapshot.
     pub fn consul(&self, see: &mut dyn FnMut(Key)) -> Result<Option<Zeroizing<String>>, Flaw> {
         if self.product != Product::Consul {
             return Err(Flaw::OtherProduct(self.product));

@@ -1,5 +1,5 @@
-//! What is wrong with a file that should be a snapshot. Never names a key or a path in it: errors are logged
-//! (invariant K1).
+//! Snapshot validation errors. They never include a key or path from the snapshot, because errors
+//! are logged (invariant K1).
 
 use std::io::{self, ErrorKind};
 
@@ -7,37 +7,32 @@ use proto_types::Code;
 
 use crate::Product;
 
-/// Why a snapshot is not taken for whole.
+/// The reason why a snapshot was rejected.
 #[derive(Debug, thiserror::Error)]
 pub enum Flaw {
-    /// It is something else.
     #[error("not a Vault or Consul snapshot: the content is {0}")]
     Other(&'static str),
-    /// It is the other product's.
+    /// The snapshot belongs to a different product than expected.
     #[error("this is a {} snapshot", .0.name())]
     OtherProduct(Product),
-    /// It ends too early.
     #[error("the snapshot is truncated: it ends {0}")]
     Cut(&'static str),
-    /// A member is not there.
     #[error("the snapshot is missing {0}")]
     Lacks(&'static str),
-    /// Its bytes are not what they were.
     #[error("the snapshot is damaged: {0}")]
     Damaged(&'static str),
-    /// Its members are whole, and it is packed otherwise than servers take it.
     #[error("the snapshot is intact but was repacked, so servers may reject it: {0}")]
     Repacked(&'static str),
-    /// It is of a form that came after this program.
+    /// The format is newer than this program.
     #[error("this version of strongroom cannot read the snapshot: {0}")]
     Unknown(&'static str),
-    /// Whoever holds its bytes failed.
     #[error("cannot read the snapshot: {0}")]
     Unreadable(#[source] io::Error),
 }
 
 impl Flaw {
-    /// A failure of reading, at a place that follows "it ends".
+    /// Returns a function that classifies I/O errors. `place` completes the phrase "it ends" in the
+    /// truncation message.
     pub(crate) fn at(place: &'static str) -> impl Fn(io::Error) -> Self {
         move |error| match error.kind() {
             _ if error.raw_os_error().is_some() => Self::Unreadable(error),
@@ -49,7 +44,7 @@ impl Flaw {
         }
     }
 
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -60,7 +55,7 @@ impl Flaw {
         }
     }
 
-    /// What to do.
+    /// Returns the suggested fix.
     #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {

@@ -1,6 +1,9 @@
-//! The snapshot files of Vault and Consul: judged, opened with unseal keys, and cut into pieces. Pure: it reads
-//! what it is handed, and knows neither files nor servers. No vendor's code is in it; `docs/vault.md` says what is
-//! known of the formats from running servers, and what from their sources.
+//! Validates Vault and Consul snapshot files, decrypts them with unseal keys, and splits them into
+//! chunks.
+//!
+//! This crate reads only the streams that it is given and does not access files or servers. It
+//! contains no vendor code. `docs/vault.md` records which format details were observed on running
+//! servers and which come from their source code.
 
 mod archive;
 pub mod consul;
@@ -16,10 +19,11 @@ pub use flaw::Flaw;
 pub use pieces::{PIECE_BYTES_MAX, Pieces};
 pub use snapshot::{Bytes, Product, Snapshot};
 
-/// Tells one content from another, and says nothing of it to who cannot guess it.
+/// A truncated SHA-256 hash for detecting changes. It reveals nothing about content that cannot be
+/// guessed.
 pub type Mark = [u8; 16];
 
-/// The mark of parts, each with its length before it.
+/// Hashes the parts, each prefixed with its length.
 pub(crate) fn mark(parts: &[&[u8]]) -> Mark {
     use sha2::Digest;
     let mut hasher = sha2::Sha256::new();

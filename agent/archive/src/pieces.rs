@@ -1,6 +1,8 @@
-//! An archive in pieces that end where records do, so that a state of which little changed has few new ones. One
-//! behind the other they are an archive again: the server's own tar, in a gzip that stores and does not compress.
-//! Stored blocks do not depend on what is before them.
+//! Content-defined chunking of a snapshot at record boundaries, so that a small change to the state
+//! produces few new chunks.
+//!
+//! The concatenated chunks form a valid archive: the server's original tar in a gzip stream of
+//! stored (uncompressed) blocks. Stored blocks do not depend on the preceding data.
 
 use std::io::{BufReader, Read, Take};
 
@@ -11,37 +13,38 @@ use crate::archive::{Archive, BUFFER, Tar};
 use crate::records::{Record, Records};
 use crate::{Flaw, mark};
 
-/// No piece is longer.
+/// Maximum size of a chunk.
 pub const PIECE_BYTES_MAX: usize = 1 << 20;
-/// Of the tar; the heads of its blocks come on top.
+/// Maximum tar bytes per chunk, excluding the deflate block headers.
 const CONTENT_MAX: usize = PIECE_BYTES_MAX - 1024;
 const STORED_MAX: usize = u16::MAX as usize;
-/// Deflate, no name, no time, unknown system (RFC 1952).
+/// Gzip header: deflate, no name, no timestamp, unknown OS (RFC 1952).
 const GZIP_HEAD: [u8; 10] = [0x1f, 0x8b, 8, 0, 0, 0, 0, 0, 0, 0xff];
-/// An empty stored block that says it is the last (RFC 1951, 3.2.4).
+/// An empty, final stored block (RFC 1951, 3.2.4).
 const LAST_BLOCK: [u8; 5] = [1, 0, 0, 0xff, 0xff];
 
 type Source = Tar<Box<dyn Read + Send>>;
 
 enum Stage {
     State(Box<Records<BufReader<Take<Source>>>>),
-    /// Only the end of the gzip is left.
+    /// Only the gzip trailer remains.
     End,
     Over,
 }
 
-/// Gives the pieces.
+/// Splits a snapshot into chunks.
 pub struct Pieces {
     stage: Stage,
-    /// What ends a piece, and is in none yet.
+    /// Buffered tar data up to the next chunk boundary.
     ready: Zeroizing<Vec<u8>>,
     given: usize,
     mean: u64,
     sum: Crc,
 }
 
-/// A point lists every piece of a state that changed, and has every new one: this keeps both small. Where one of
-/// these ends a piece, each smaller one does.
+/// Returns the target mean chunk size. A backup of a changed state lists every chunk and stores
+/// every new one, and these sizes keep both costs low. A boundary for one size is also a boundary
+/// for every smaller size.
 const fn mean(state_bytes: u64) -> u64 {
     match state_bytes >> 20 {
         0..32 => 16 << 10,
@@ -61,10 +64,7 @@ impl Pieces {
         Ok(Self { stage, ready, given: 0, mean: mean(archive.meta.size), sum: Crc::new() })
     }
 
-    /// The next one, `None` at the end.
-    ///
-    /// # Errors
-    /// When the snapshot's bytes cannot be read again.
+    /// Returns the next chunk, or `None` at the end.
     pub fn piece(&mut self) -> Result<Option<Zeroizing<Vec<u8>>>, Flaw> {
         let is_first = matches!(self.stage, Stage::State(_)) && self.given == 0;
         if self.given == self.ready.len() {
@@ -92,7 +92,7 @@ impl Pieces {
         Ok((!piece.is_empty()).then_some(piece))
     }
 
-    /// Reads on to the next place where a piece ends.
+    /// Buffers data up to the next chunk boundary.
     fn gather(&mut self) -> Result<(), Flaw> {
         self.ready.clear();
         self.given = 0;
@@ -104,7 +104,8 @@ impl Pieces {
                 Record::Key(key) => &key.name,
                 Record::Other(..) | Record::Header => &records.raw,
             };
-            // By its name, so that a new value moves nothing; and the likelier the longer it is.
+            // Hash the name, so that a new value does not move the boundary. Longer records are
+            // more likely to end a chunk.
             let [a, b, c, d, ..] = mark(&[name]);
             let lot = (u64::from(u32::from_be_bytes([a, b, c, d])) * self.mean) >> 32;
             if lot < records.raw.len() as u64 || self.ready.len() >= 4 * CONTENT_MAX {

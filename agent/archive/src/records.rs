@@ -1,5 +1,7 @@
-//! The records of a state, one after the other. Vault writes a length and a protobuf message for each; Consul a header,
-//! and then a byte for the type and a MessagePack value for each.
+//! Streaming parser for the records in `state.bin`.
+//!
+//! Vault writes length-prefixed protobuf messages. Consul writes a header, then a type byte and a
+//! MessagePack value for each record.
 
 use std::io::{self, BufRead, Read};
 
@@ -10,10 +12,11 @@ use zeroize::Zeroizing;
 use crate::consul::Key;
 use crate::{Flaw, Product};
 
-/// Servers take entries of about 1 MiB; Consul keeps in one record all that is on its way in parts.
+/// Maximum size of a record. Servers accept entries of about 1 MiB, but Consul keeps all in-flight
+/// chunked writes in a single record.
 const RECORD_BYTES_MAX: u64 = 64 << 20;
 const DEPTH_MAX: usize = 64;
-/// A map of one, and its key.
+/// Start of a MessagePack map with the single key `LastIndex`.
 const CONSUL_HEADER: &[u8] = b"\x81\xa9LastIndex";
 const CONSUL_KEY: u8 = 2;
 const UNEVEN: Flaw = Flaw::Damaged("state.bin contains an invalid record");
@@ -26,28 +29,27 @@ struct StorageEntry {
     value: Vec<u8>,
 }
 
-/// What a record says.
+/// A decoded record of `state.bin`.
 pub(crate) enum Record {
-    /// Of Vault's storage.
+    /// A Vault storage entry.
     Entry { key: String, value: Vec<u8> },
-    /// Of Consul's keys and values.
+    /// A Consul KV entry.
     Key(Key),
-    /// Any other of Consul's, by its type.
+    /// Any other Consul record, with its type.
     Other(u8, Value),
-    /// What Consul begins with.
+    /// The header of a Consul state.
     Header,
 }
 
-/// Reads records.
 pub(crate) struct Records<R> {
     from: io::Chain<io::Cursor<Vec<u8>>, R>,
     pub(crate) product: Product,
     is_first: bool,
-    /// The bytes of the last one.
+    /// Raw bytes of the most recent record.
     pub(crate) raw: Zeroizing<Vec<u8>>,
 }
 
-/// Keeps what is read.
+/// A reader that copies everything it reads into a buffer.
 struct Kept<'a, R>(io::Take<&'a mut R>, &'a mut Vec<u8>);
 
 impl<R: Read> Read for Kept<'_, R> {
@@ -61,13 +63,13 @@ impl<R: Read> Read for Kept<'_, R> {
 fn failed(error: io::Error) -> Flaw {
     match error.raw_os_error() {
         Some(_) => Flaw::Unreadable(error),
-        // Whether the archive ended or the record is wrong, the archive's reader finds out.
+        // The archive reader determines whether the archive is truncated or the record is invalid.
         None => UNEVEN,
     }
 }
 
 impl<R: BufRead> Records<R> {
-    /// Sees by its first bytes whose state it is.
+    /// Creates a reader, detecting the product from the first bytes.
     pub(crate) fn new(mut from: R) -> Result<Self, Flaw> {
         let mut head = Vec::new();
         from.by_ref().take(CONSUL_HEADER.len() as u64).read_to_end(&mut head).map_err(failed)?;
@@ -94,7 +96,7 @@ impl<R: BufRead> Records<R> {
         Ok(Some(record))
     }
 
-    /// What it read from, behind the last record.
+    /// Returns the underlying reader, positioned after the last record.
     pub(crate) fn into_inner(self) -> R {
         self.from.into_inner().1
     }

@@ -1,4 +1,4 @@
-//! A snapshot that was read to its end and is whole, as far as one can tell without keys.
+//! A Vault or Consul snapshot that passed all integrity checks that are possible without keys.
 
 use std::collections::BTreeMap;
 use std::io::{self, Read};
@@ -11,12 +11,9 @@ use crate::records::{Record, Records};
 use crate::vault::outline::Core;
 use crate::{Flaw, Pieces};
 
-/// Holds the bytes of a snapshot, which are read more than once: a state may be larger than memory.
+/// Storage from which a snapshot can be read repeatedly, because the state may not fit in memory.
 pub trait Bytes: Send + Sync {
-    /// From their beginning.
-    ///
-    /// # Errors
-    /// When they are not there.
+    /// Opens a reader at the start of the snapshot.
     fn open(&self) -> io::Result<Box<dyn Read + Send>>;
 }
 
@@ -26,18 +23,18 @@ impl Bytes for Vec<u8> {
     }
 }
 
-/// Whose snapshot it is.
+/// The product that wrote a snapshot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Product {
-    /// Or OpenBao.
+    /// Vault or OpenBao.
     Vault,
-    /// Whose keys and values may be a Vault's storage.
+    /// Consul. Its KV store may be the storage backend of a Vault.
     Consul,
 }
 
 impl Product {
-    /// As its maker writes it.
+    /// Returns the official product name.
     #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
@@ -47,42 +44,34 @@ impl Product {
     }
 }
 
-/// A whole snapshot.
+/// A validated snapshot.
 #[derive(Clone)]
 pub struct Snapshot {
-    /// Whose it is.
     pub product: Product,
-    /// What is around its state.
+    /// Metadata of the enclosing archive.
     pub archive: Archive,
-    /// How many records its state has.
+    /// Number of records in the state.
     pub records: u64,
-    /// How many of each type, where they have types.
+    /// Number of records by type. Only Consul records have types.
     pub types: BTreeMap<u8, u64>,
     pub(crate) core: Core,
     bytes: Arc<dyn Bytes>,
 }
 
 impl Snapshot {
-    /// Validates the archive and its checksums in one pass, without parsing the state. Stops at the first error.
-    ///
-    /// # Errors
-    /// When the input is not an intact archive.
+    /// Validates the archive and its checksums in one pass, without parsing the state. Stops at the
+    /// first error.
     pub fn check_archive(from: &mut dyn Read) -> Result<(), Flaw> {
         archive::read(from, &mut |_| Ok(())).map(drop)
     }
 
-    /// Reads all of it.
-    ///
-    /// # Errors
-    /// What is wrong with it. That it was packed anew is in [`Archive::repacked`].
+    /// Reads and validates the whole snapshot. Repacking is not an error and is reported in
+    /// [`Archive::repacked`].
     pub fn check(bytes: Arc<dyn Bytes>) -> Result<Self, Flaw> {
         Self::check_with(bytes, &mut |_| {})
     }
 
-    /// The same, and shows `see` each key of Vault's storage.
-    ///
-    /// # Errors
-    /// As [`Self::check`].
+    /// Like [`Self::check`], but also calls `see` with each Vault storage key.
     pub fn check_with(bytes: Arc<dyn Bytes>, see: &mut dyn FnMut(&str)) -> Result<Self, Flaw> {
         let (mut records, mut types, mut core) = (0, BTreeMap::new(), Core::default());
         let (product, archive) = each(&*bytes, &mut |record| {
@@ -115,10 +104,8 @@ impl Snapshot {
         Ok(snapshot)
     }
 
-    /// Refuses what is not exactly as servers of this product write it, and so may not be sent to one.
-    ///
-    /// # Errors
-    /// How it differs.
+    /// Checks that the snapshot is packaged exactly as servers of `product` write it. Other
+    /// snapshots must not be sent to a server.
     pub fn require_exact(&self, product: Product) -> Result<(), Flaw> {
         match self.archive.repacked {
             _ if self.product != product => Err(Flaw::OtherProduct(self.product)),
@@ -127,21 +114,20 @@ impl Snapshot {
         }
     }
 
-    /// The file.
+    /// Returns the raw snapshot file.
     #[must_use]
     pub fn bytes(&self) -> &dyn Bytes {
         &*self.bytes
     }
 
-    /// The same archive in pieces of which most stay the same when little of the state changes.
-    ///
-    /// # Errors
-    /// When its bytes cannot be read again.
+    /// Splits the archive into chunks, most of which stay the same after a small change to the
+    /// state.
     pub fn pieces(&self) -> Result<Pieces, Flaw> {
         Pieces::new(self.bytes.open().map_err(Flaw::Unreadable)?, &self.archive)
     }
 
-    /// Reads it again, and sees that it is still the same.
+    /// Rereads the snapshot, calling `see` for each record. Fails if the snapshot has changed since
+    /// it was validated.
     pub(crate) fn each(&self, see: &mut dyn FnMut(Record) -> Result<(), Flaw>) -> Result<(), Flaw> {
         match each(&*self.bytes, see)?.1.sums == self.archive.sums {
             true => Ok(()),

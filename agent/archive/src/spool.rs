@@ -1,5 +1,5 @@
-//! Bytes that wait on a disk, sealed under a key that only this process has: in frames of AES-256-GCM, each with its
-//! number as its nonce.
+//! Encryption for temporary spool files, with a key that exists only in this process. Data is split
+//! into AES-256-GCM frames, each of which uses its sequence number as the nonce.
 
 use std::io::{self, Read, Write};
 
@@ -11,7 +11,7 @@ use zeroize::Zeroizing;
 const FRAME: usize = 256 << 10;
 const TAG: usize = 16;
 
-/// Seals or opens one frame after the other.
+/// Encrypts or decrypts consecutive frames.
 #[derive(Clone)]
 struct Frames {
     cipher: Aes256Gcm,
@@ -42,7 +42,7 @@ impl Frames {
     }
 }
 
-/// Seals what is written.
+/// Encrypts data and writes it to a spool.
 pub struct Sealer<W> {
     to: W,
     frames: Frames,
@@ -50,7 +50,7 @@ pub struct Sealer<W> {
     bytes: u64,
 }
 
-/// What opens one spool.
+/// The key that decrypts one spool.
 #[derive(Clone)]
 pub struct Key {
     frames: Frames,
@@ -58,7 +58,7 @@ pub struct Key {
 }
 
 impl<W: Write> Sealer<W> {
-    /// Draws a key, which seals nothing else (invariant K2).
+    /// Creates a writer with a fresh key that encrypts nothing else (invariant K2).
     pub fn new(to: W, random: &dyn Random) -> Self {
         let mut key = Zeroizing::new([0; 32]);
         random.fill(&mut *key);
@@ -66,10 +66,7 @@ impl<W: Write> Sealer<W> {
         Self { to, frames, frame: Zeroizing::new(Vec::with_capacity(FRAME + TAG)), bytes: 0 }
     }
 
-    /// Adds bytes.
-    ///
-    /// # Errors
-    /// When they cannot be written.
+    /// Appends data to the spool.
     pub fn add(&mut self, mut bytes: &[u8]) -> io::Result<()> {
         self.bytes += bytes.len() as u64;
         while !bytes.is_empty() {
@@ -90,10 +87,7 @@ impl<W: Write> Sealer<W> {
         Ok(())
     }
 
-    /// Writes the rest.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Writes the last frame and returns the underlying writer and the key.
     pub fn finish(mut self) -> io::Result<(W, Key)> {
         if !self.frame.is_empty() {
             self.seal()?;
@@ -103,7 +97,7 @@ impl<W: Write> Sealer<W> {
 }
 
 impl Key {
-    /// Reads the bytes that were added out of what was written.
+    /// Returns a reader that decrypts the spool in `from`.
     #[must_use]
     pub fn opener(&self, from: Box<dyn Read + Send>) -> Box<dyn Read + Send> {
         let frame = Zeroizing::new(Vec::with_capacity(FRAME));

@@ -1,5 +1,8 @@
-//! What is in Vault's storage. Unseal keys combine to a key that opens the root key, which opens the keyring, whose
-//! keys open every other entry. `outline` is what one sees without keys; `catalog` what one sees with them.
+//! Offline decryption of Vault's storage.
+//!
+//! The unseal keys combine into a key that decrypts the root key. The root key decrypts the
+//! keyring, whose keys decrypt all other entries. `outline` provides the information that is
+//! readable without keys, and `catalog` the decrypted contents.
 
 mod barrier;
 mod catalog;

@@ -1,4 +1,5 @@
-//! What is said of a key in a list: enough to know it again, and nothing that is secret.
+//! Ordering and one-line summaries of configuration keys for listings. Summaries contain no
+//! secrets.
 
 use std::collections::HashMap;
 
@@ -8,8 +9,8 @@ use serde_json::Value;
 use crate::export::{BY_RESOURCE, FEDERATED, LEARNED, maker};
 use crate::{Export, endpoint, order};
 
-/// All keys in the order of an export, but rules in the order in which they count, each with its place from 1. A rule
-/// without a place is not in force.
+/// Returns all keys in export order, except that rules are in evaluation order, each with its
+/// 1-based position. A rule without a position is inactive.
 #[must_use]
 pub fn in_order(export: &Export) -> Vec<(&str, Option<usize>)> {
     let mut places = HashMap::new();
@@ -27,7 +28,7 @@ pub fn in_order(export: &Export) -> Vec<(&str, Option<usize>)> {
     keys
 }
 
-/// `place`: as [`in_order`] says.
+/// Returns a one-line summary of a key. `place` is the position from [`in_order`].
 #[must_use]
 pub fn about(export: &Export, key: &str, place: Option<usize>) -> String {
     let value = export.value(key);

@@ -1,4 +1,5 @@
-//! Who will get into a NeuVector that has imported an export: its users and API keys are those of the file.
+//! Checks credentials against an export. After an import, NeuVector accepts only the users and API
+//! keys in the imported file.
 
 use sha2::{Digest, Sha512};
 use zeroize::Zeroizing;
@@ -6,25 +7,25 @@ use zeroize::Zeroizing;
 use crate::Export;
 use crate::field::stretched;
 
-/// An API key, as its header has it: `NAME:SECRET`.
+/// An API key in its HTTP header format, `NAME:SECRET`.
 #[derive(Clone, PartialEq, Eq)]
 pub struct ApiKey(Zeroizing<String>);
 
-/// What a key is worth by an export.
+/// The status of an API key according to an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Standing {
-    /// The export has no key of its name, or that has another secret.
+    /// The export has no key with this name, or the secret differs.
     Unknown,
-    /// Its time is over.
+    /// The key has expired.
     Ended,
-    /// It may do less than import.
+    /// The key lacks permission to import.
     Lesser,
-    /// It may import, until this second since 1970.
+    /// The key can import until the given Unix time in seconds.
     Admin(u64),
 }
 
 impl ApiKey {
-    /// None of what has another form.
+    /// Parses `NAME:SECRET`. Returns `None` for any other format.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text.split(':').collect();
@@ -32,13 +33,13 @@ impl ApiKey {
         is_one.then(|| Self(text.to_owned().into()))
     }
 
-    /// With its secret.
+    /// Returns the full key, including the secret.
     #[must_use]
     pub fn text(&self) -> &str {
         &self.0
     }
 
-    /// Under which an export has it.
+    /// Returns the configuration key under which an export stores this API key.
     #[must_use]
     pub fn key(&self) -> String {
         format!("apikey/{}", self.parts().0)
@@ -48,7 +49,7 @@ impl ApiKey {
         self.0.split_once(':').unwrap_or_default()
     }
 
-    /// At this second since 1970. Takes a tenth of a second.
+    /// Returns the key's status at `now`, in Unix seconds. Takes about 100 ms.
     #[must_use]
     pub fn standing(&self, export: &Export, now: u64) -> Standing {
         let stored = export.value(&self.key());
@@ -67,7 +68,7 @@ impl ApiKey {
     }
 }
 
-/// Whether a user of an export has this password.
+/// Returns whether `password` is the password of `user` in the export.
 #[must_use]
 pub fn has_password(export: &Export, user: &str, password: &str) -> bool {
     is_hash_of(password, export.value(&format!("user/{user}"))["password_hash"].as_str())

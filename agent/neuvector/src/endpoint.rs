@@ -1,40 +1,43 @@
-//! The endpoints into which NeuVector sorts its keys, and the names that keys have for people and as files. In this
-//! package a key is written without [`PREFIX`], as `server/ldap1`.
+//! NeuVector's configuration endpoints (key categories), and the mapping between keys, user-facing
+//! names and item paths.
+//!
+//! In this crate, keys are written without [`PREFIX`], for example `server/ldap1`.
 
-/// Before every key in an export.
+/// Prefix of every key in an export.
 pub const PREFIX: &str = "object/config/";
-/// The section of rules, groups and admission control.
+/// The section that holds rules, groups and admission control.
 pub const POLICY: &str = "policy";
 const USER: &str = "user";
 const CONFIG: &str = "config";
-/// All sections, as a header names them.
+/// All section names that appear in an export header.
 pub const SECTIONS: [&str; 3] = [POLICY, USER, CONFIG];
 
-/// How the keys of an endpoint are named.
+/// The naming scheme of an endpoint's keys.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Shape {
-    /// It is one key, which is exported even if nobody set it.
+    /// A single key, which is exported even if it is unset.
     Single,
-    /// All behind the endpoint is one name, whatever it holds.
+    /// Everything after the endpoint is one name, even if it contains slashes.
     Flat,
-    /// It has folders.
+    /// Keys form a folder hierarchy.
     Nested,
 }
 
-/// Keys that are exported under one lock, and are one file on the controllers' volume.
+/// A set of keys that are exported under one lock and stored in one file on the controllers'
+/// volume.
 #[derive(Debug)]
 pub struct Endpoint {
-    /// The first part of its keys.
+    /// First path component of the keys.
     pub name: &'static str,
-    /// With which it is exported, and purged by an import.
+    /// The section with which the endpoint is exported, and purged by an import.
     pub section: &'static str,
     pub(crate) shape: Shape,
-    /// Whether even a new installation has a key in it.
+    /// Whether even a fresh installation has a key in this endpoint.
     pub(crate) is_always: bool,
 }
 
 impl Endpoint {
-    /// Whether its values hold no secret: they are rules and groups.
+    /// Returns whether the values are rules and groups, which contain no secrets.
     #[must_use]
     pub fn is_open(&self) -> bool {
         self.section == POLICY && self.name != "federation"
@@ -45,7 +48,7 @@ const fn of(name: &'static str, section: &'static str, shape: Shape, is_always: 
     Endpoint { name, section, shape, is_always }
 }
 
-/// In the order of an export, which is the order that an import needs.
+/// All endpoints in export order, which is also the order that an import requires.
 pub const ALL: [Endpoint; 28] = {
     use Shape::{Flat, Nested, Single};
     [
@@ -80,28 +83,29 @@ pub const ALL: [Endpoint; 28] = {
     ]
 };
 
-/// Those that have a key for a group, by its name.
+/// Endpoints that have one key per group, named after the group.
 pub(crate) const OF_GROUP: [&str; 7] =
     ["group", "process_profile", "file_monitor", "file_rule", "dlp_group", "waf_group", "script"];
 
-/// A key's endpoint, and what follows that.
+/// Splits a key into its endpoint and the remainder.
 #[must_use]
 pub fn split(key: &str) -> (&str, &str) {
     key.split_once('/').unwrap_or((key, ""))
 }
 
-/// Where a key's endpoint stands in an export; unknown ones last.
+/// Returns the position of a key's endpoint in an export. Unknown endpoints sort last.
 pub(crate) fn place(key: &str) -> usize {
     ALL.iter().position(|endpoint| endpoint.name == split(key).0).unwrap_or(ALL.len())
 }
 
-/// None of what only other versions have.
+/// Returns the key's endpoint, or `None` if it exists only in other NeuVector versions.
 #[must_use]
 pub fn of_key(key: &str) -> Option<&'static Endpoint> {
     ALL.get(place(key))
 }
 
-/// The path of a key as an item of a point. It is the key with its prefix, unless no file could be called so.
+/// Returns the item path of a key in a backup: the prefixed key, escaped where it would not be a
+/// valid file name.
 #[must_use]
 pub fn path_of(key: &str) -> String {
     let Some((endpoint, rest)) = key.split_once('/') else { return format!("{PREFIX}{key}") };
@@ -116,7 +120,7 @@ pub fn path_of(key: &str) -> String {
     format!("{PREFIX}{endpoint}/{}", parts.join("/"))
 }
 
-/// The key of such a path; none of other items.
+/// Returns the key for an item path, or `None` if the item is not a configuration key.
 #[must_use]
 pub fn key_of(path: &str) -> Option<String> {
     let path = path.strip_prefix(PREFIX)?;
@@ -128,8 +132,9 @@ pub fn key_of(path: &str) -> Option<String> {
     Some(format!("{endpoint}/{}", rest.split('/').map(name).collect::<Vec<_>>().join("/")))
 }
 
-/// The keys, or folders of keys, that people mean by a name: a key with or without its prefix, or one of the short
-/// names `rules/ID`, `admission/ID` and `response/ID`. None where it begins with nothing that is known.
+/// Resolves a user-supplied name to keys or key folders. Accepts a key with or without its prefix,
+/// and the short names `rules/ID`, `admission/ID` and `response/ID`. Returns an empty list for an
+/// unknown prefix.
 #[must_use]
 pub fn meant(name: &str) -> Vec<String> {
     let name = name.trim_start_matches('/');

@@ -1,4 +1,5 @@
-//! An export: a header, then pairs of lines, key and value. The files of the controllers' volume have the same pairs.
+//! Parses and writes NeuVector configuration exports: a header line followed by alternating key and
+//! value lines. The files on the controllers' volume use the same key-value format.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -12,37 +13,37 @@ use serde_json::{Value, json};
 use crate::endpoint::{self, PREFIX, SECTIONS, Shape};
 use crate::{Flaw, Version, file, order};
 
-/// The file of a volume that says which version wrote the others.
+/// The file on a volume that records which NeuVector version wrote the other files.
 pub const VERSION_FILE: &str = "version.backup";
 
-/// `cfg_type`: where something comes from.
+/// Values of `cfg_type`, which records the origin of an object.
 pub(crate) const LEARNED: u64 = 1;
 pub(crate) const BY_PEOPLE: u64 = 2;
 pub(crate) const BY_RESOURCE: u64 = 3;
 pub(crate) const FEDERATED: u64 = 4;
 
-/// The `cfg_type` of a value; 0 where it has none.
+/// Returns a value's `cfg_type`, or 0 if it has none.
 pub(crate) fn maker(value: &Value) -> u64 {
     value["cfg_type"].as_u64().unwrap_or(0)
 }
 
-/// The first line.
+/// The first line of an export.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Header {
-    /// Of the controller, as `v5.4.7`.
+    /// Controller version, such as `v5.4.7`.
     pub version: String,
-    /// The last upgrade that its store went through.
+    /// The last upgrade applied to the controller's KV store.
     pub kv_version: String,
-    /// RFC 3339; empty where nobody knows.
+    /// RFC 3339 timestamp, or empty if unknown.
     #[serde(default)]
     pub created_at: String,
-    /// What it has all of, and what an import purges.
+    /// Sections that the export contains in full. An import purges these sections.
     #[serde(default, deserialize_with = "or_none")]
     pub sections: Vec<String>,
     /// Empty, `master` for the primary of a federation, or `joint` for a managed cluster.
     #[serde(default)]
     pub exported_from_role: String,
-    /// There from 5.4.7 on, and always empty.
+    /// Present since 5.4.7, and always empty.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub dek_encrypted: Option<String>,
 }
@@ -52,47 +53,43 @@ fn or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::
 }
 
 impl Header {
-    /// None of a build between releases.
+    /// Returns the release version, or `None` for a development build.
     #[must_use]
     pub fn release(&self) -> Option<Version> {
         Version::parse(&self.version)
     }
 
-    /// Whether its controller seals under the store Secret.
+    /// Returns whether the controller encrypts with the store Secret.
     #[must_use]
     pub fn has_own_key(&self) -> bool {
         self.release().map_or(self.dek_encrypted.is_some(), |of| of >= Version::OWN_KEY)
     }
 
-    /// Whether it has all of a section.
+    /// Returns whether the export contains all of `section`.
     #[must_use]
     pub fn has(&self, section: &str) -> bool {
         self.sections.iter().any(|own| own == section || own == "all")
     }
 
-    /// Whether it has all of every section.
+    /// Returns whether the export contains every section in full.
     #[must_use]
     pub fn has_all(&self) -> bool {
         SECTIONS.iter().all(|section| self.has(section))
     }
 }
 
-/// NeuVector's configuration, or a part of it.
+/// A full or partial NeuVector configuration.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Export {
-    /// What it says of itself.
     pub header: Header,
-    /// Values as they were written, by key. What nobody set is empty.
+    /// Raw values by key. Unset values are empty.
     pub pairs: BTreeMap<String, String>,
-    /// Why NeuVector would not read the file as it is read here.
+    /// Warnings about problems that would make NeuVector read the file differently or reject it.
     pub remarks: Vec<&'static str>,
 }
 
 impl Export {
-    /// Reads a file as people have it: gzip, within a multipart body, or unpacked.
-    ///
-    /// # Errors
-    /// When it is something else, or damaged.
+    /// Parses an export that is gzipped, wrapped in a multipart body, or uncompressed.
     pub fn read(bytes: &[u8]) -> Result<Self, Flaw> {
         let (text, remark) = file::text_of(bytes)?;
         let (first, rest) = text.split_once('\n').unwrap_or((&text, ""));
@@ -102,10 +99,9 @@ impl Export {
         Ok(export)
     }
 
-    /// Reads the files of a volume, by their names.
+    /// Builds an export from the files of a controller volume, keyed by file name.
     ///
-    /// # Errors
-    /// When one is damaged, or [`VERSION_FILE`] is missing.
+    /// Fails if a file is damaged or [`VERSION_FILE`] is missing.
     pub fn of_volume(files: &BTreeMap<String, Vec<u8>>) -> Result<Self, Flaw> {
         let header = files.get(VERSION_FILE).and_then(|bytes| proto_types::file_text(bytes));
         let header = header.and_then(|text| serde_json::from_str::<Header>(&text).ok());
@@ -120,7 +116,7 @@ impl Export {
                 flaw => flaw,
             })?;
         }
-        // Controllers write no file for what nobody set.
+        // Controllers write no file for unset endpoints.
         for name in ["eula_oss", "scan"] {
             export.pairs.entry(name.to_owned()).or_default();
         }
@@ -176,26 +172,26 @@ impl Export {
         }
     }
 
-    /// A key's value; null where there is none.
+    /// Returns a key's value, or null if it has none.
     #[must_use]
     pub fn value(&self, key: &str) -> Value {
         self.pairs.get(key).map(|text| parsed(text)).unwrap_or_default()
     }
 
-    /// The keys that begin so.
+    /// Returns the keys that start with `start`.
     pub(crate) fn below<'e>(&'e self, start: &'e str) -> impl Iterator<Item = &'e String> {
         let from = self.pairs.range(start.to_owned()..).map(|(key, _)| key);
         from.take_while(move |key| key.starts_with(start))
     }
 
-    /// Whether it has any key of an endpoint.
+    /// Returns whether the export has any key in the endpoint.
     #[must_use]
     pub fn has_endpoint(&self, name: &str) -> bool {
         self.pairs.contains_key(name) || self.below(&format!("{name}/")).next().is_some()
     }
 
-    /// Endpoints that cannot be as they are here. A controller that misses a lock leaves them out, and says that all
-    /// is well.
+    /// Returns the endpoints that must have been omitted or are incomplete. A controller that fails
+    /// to acquire an endpoint's lock skips it and still reports success.
     #[must_use]
     pub fn lacking(&self) -> Vec<&'static str> {
         let is_old = self.header.release().is_some_and(|release| release < Version::FIVE);
@@ -208,15 +204,19 @@ impl Export {
         expected.filter(lacks).map(|endpoint| endpoint.name).collect()
     }
 
-    /// Endpoints without a key that may have none: nothing in an export says whether they were left out.
+    /// Returns the optional endpoints that have no keys. An export does not show whether they are
+    /// empty or were skipped.
     #[must_use]
     pub fn empty(&self) -> Vec<&'static str> {
         let may_be = endpoint::ALL.iter().filter(|of| !of.is_always && self.header.has(of.section));
         may_be.map(|of| of.name).filter(|name| !self.has_endpoint(name)).collect()
     }
 
-    /// Keys that neither a new installation has, nor its custom resources or its learning bring. `trusts_init`: nor
-    /// its init ConfigMap, which can make local users, roles and servers, and set the mode of what is learned.
+    /// Returns the user-created keys: those that do not come from a fresh installation, custom
+    /// resources or learning.
+    ///
+    /// With `trusts_init`, also excludes keys that the init ConfigMap could have produced. It can
+    /// create local users, roles and servers, and set the mode of learned groups.
     pub fn made_by_people(&self, trusts_init: bool) -> impl Iterator<Item = &String> {
         self.pairs.keys().filter(move |key| {
             let ((endpoint, name), value) = (endpoint::split(key), self.value(key));
@@ -224,7 +224,7 @@ impl Export {
             let is_set = |field: &str| value[field].as_str().is_some_and(|text| !text.is_empty());
             match endpoint {
                 "apikey" | "registry" | "sigstore_roots_of_trust" | "script" | "cloud" => true,
-                // Who has signed on by a server is a user from then on.
+                // Logging in through an authentication server creates a user.
                 "user" => is_set("server") || !trusts_init && name != "admin",
                 "user_role" | "server" => !trusts_init,
                 "group" if maker(&value) == LEARNED => {
@@ -247,7 +247,7 @@ impl Export {
         })
     }
 
-    /// Whether any of its policy comes from a custom resource.
+    /// Returns whether any policy comes from a custom resource.
     #[must_use]
     pub fn has_resources(&self) -> bool {
         self.pairs.values().any(|value| maker(&parsed(value)) == BY_RESOURCE)
@@ -259,17 +259,18 @@ impl Export {
         pairs.into_iter().flat_map(|(key, value)| [PREFIX, key, "\n", value, "\n"]).collect()
     }
 
-    /// As NeuVector imports it.
+    /// Serializes the export in NeuVector's import format.
     #[must_use]
     pub fn gzip(&self) -> Vec<u8> {
         let header = serde_json::to_string(&self.header).unwrap_or_default();
         let mut packed = GzEncoder::new(Vec::new(), Compression::default());
         let written = packed.write_all([&header, "\n", &self.lines(|_| true)].concat().as_bytes());
-        // Memory takes all.
+        // Writing to memory cannot fail.
         written.and_then(|()| packed.finish()).unwrap_or_default()
     }
 
-    /// The files from which starting controllers restore themselves, by name. [`VERSION_FILE`] is the last.
+    /// Returns the names and contents of the volume files from which controllers restore at
+    /// startup. [`VERSION_FILE`] is last.
     #[must_use]
     pub fn volume(&self) -> Vec<(String, String)> {
         let file = |of: &endpoint::Endpoint| {
@@ -281,7 +282,7 @@ impl Export {
     }
 }
 
-/// What is no JSON is a text; nothing is null.
+/// Parses a raw value. Empty text becomes null, and other invalid JSON becomes a string.
 pub(crate) fn parsed(text: &str) -> Value {
     match serde_json::from_str(text) {
         Ok(value) => value,

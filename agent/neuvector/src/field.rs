@@ -1,4 +1,4 @@
-//! Sealed fields: where they are in a value, and what they open to.
+//! Finds and decrypts the encrypted fields in NeuVector configuration values.
 
 use std::collections::{BTreeSet, HashMap};
 use std::num::NonZero;
@@ -20,14 +20,15 @@ const ROUNDS: u32 = 600_000;
 const TAG_BYTES: usize = 16;
 const BLOCK_BYTES: usize = 16;
 
-/// A tenth of a second.
+/// Derives a key with PBKDF2-HMAC-SHA256. Takes about 100 ms.
 pub(crate) fn stretched(password: &[u8], salt: &[u8]) -> Zeroizing<[u8; 32]> {
     let mut key = Zeroizing::new([0; 32]);
     pbkdf2::pbkdf2_hmac::<Sha256>(password, salt, ROUNDS, &mut *key);
     key
 }
 
-/// The names of the fields that are sealed in the values of an endpoint. Under the fixed key nothing else tells them.
+/// Returns the names of an endpoint's encrypted fields. Fields encrypted with the hard-coded key
+/// can be recognized only by name.
 fn sealed_in(endpoint: &str) -> &'static [&'static str] {
     match endpoint {
         "server" => &["bind_password", "x509_cert", "signing_cert", "signing_key", "client_secret"],
@@ -48,7 +49,7 @@ fn sealed_in(endpoint: &str) -> &'static [&'static str] {
     }
 }
 
-/// `a-NUMBER-SALT-NONCE-BYTES`, as versions from 5.4.7 write it.
+/// A ciphertext in the format `a-NUMBER-SALT-NONCE-BYTES`, used since 5.4.7.
 struct Parts {
     number: u32,
     salt: [u8; 16],
@@ -69,33 +70,32 @@ impl Parts {
     }
 }
 
-/// Under what a field is sealed.
+/// The key with which a field is encrypted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Seal {
-    /// The key of this number in the store Secret.
+    /// The store Secret key with this number.
     Key(u32),
-    /// The key that was built into all versions up to 5.4.6.
+    /// The hard-coded key of all versions up to 5.4.6.
     Fixed,
-    /// It should be sealed, and has neither form.
+    /// The field should be encrypted but has neither format.
     Unknown,
 }
 
-/// Why a field gives no secret.
+/// An error from decrypting a field.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, thiserror::Error)]
 pub enum Shut {
-    /// No Secret at hand has that number.
     #[error("store Secret key {0} is not available")]
     KeyMissing(u32),
-    /// That number is another key here, or the field was changed.
+    /// The key with this number is a different one, or the field was modified.
     #[error("store Secret key {0} does not decrypt the field")]
     WrongKey(u32),
-    /// A controller that could not open it sealed it once more.
+    /// A controller that could not decrypt the field encrypted it again.
     #[error(
         "the field is encrypted twice, because it was saved while a different store Secret was in \
      place"
     )]
     Wrapped,
-    /// The vendor's own builds have another fixed key than its public source.
+    /// The vendor's builds use a different hard-coded key than the public source.
     #[error(
         "the field is encrypted with the hard-coded key of the vendor's build, which strongroom \
      does not have"
@@ -109,20 +109,19 @@ pub enum Shut {
     Malformed,
 }
 
-/// A field that is sealed.
+/// An encrypted field of a configuration value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Field {
-    /// Whose value has it.
+    /// Configuration key of the value.
     pub key: String,
-    /// Where in that, as a JSON pointer.
+    /// JSON pointer to the field within the value.
     pub pointer: String,
-    /// Under what.
     pub seal: Seal,
     text: String,
 }
 
 impl Field {
-    /// Those in one value.
+    /// Returns the encrypted fields of one value.
     #[must_use]
     pub fn within(key: &str, value: &str) -> Vec<Self> {
         let (names, mut found) = (sealed_in(endpoint::split(key).0), Vec::new());
@@ -158,14 +157,15 @@ impl Field {
         found
     }
 
-    /// All that an export has.
+    /// Returns all encrypted fields of an export.
     #[must_use]
     pub fn all(export: &Export) -> Vec<Self> {
         export.pairs.iter().flat_map(|(key, value)| Self::within(key, value)).collect()
     }
 }
 
-/// AES-128-CFB under a key of zeros. Nothing says whether that was the key, but that the result is text.
+/// Decrypts with AES-128-CFB and an all-zero key. There is no authentication, so the only sign of
+/// success is that the result is text.
 fn under_fixed_key(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     let bytes = BASE64_STANDARD.decode(text).ok().filter(|bytes| bytes.len() > BLOCK_BYTES)?;
     let (start, rest) = bytes.split_at(BLOCK_BYTES);
@@ -175,11 +175,11 @@ fn under_fixed_key(text: &str) -> Option<Zeroizing<Vec<u8>>> {
     Some(plain)
 }
 
-/// The hash of a key, and a field's salt.
+/// The hash of a store Secret key, and a field's salt.
 type Source = ([u8; 32], [u8; 16]);
 
-/// Opens fields with the keys of any number of Secrets. Each field has a key of its own, which is costly to derive,
-/// and is remembered.
+/// Decrypts fields with the keys of any number of store Secrets. Each field has its own derived
+/// key, which is expensive to compute and therefore cached.
 #[derive(Default)]
 pub struct Opener {
     seeds: Vec<(u32, Zeroizing<[u8; 32]>)>,
@@ -187,14 +187,14 @@ pub struct Opener {
 }
 
 impl Opener {
-    /// With the keys of these Secrets.
+    /// Creates a decryptor with the keys of `secrets`.
     pub fn of<'s>(secrets: impl IntoIterator<Item = &'s StoreSecret>) -> Self {
         let mut opener = Self::default();
         opener.use_only(secrets);
         opener
     }
 
-    /// From now on with the keys of these.
+    /// Replaces the keys with those of `secrets`.
     pub fn use_only<'s>(&mut self, secrets: impl IntoIterator<Item = &'s StoreSecret>) {
         self.seeds.clear();
         for (number, key) in secrets.into_iter().flat_map(StoreSecret::keys) {
@@ -205,7 +205,7 @@ impl Opener {
         }
     }
 
-    /// Whether it has no key.
+    /// Returns whether there are no keys.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.seeds.is_empty()
@@ -216,7 +216,7 @@ impl Opener {
         seeds.map(|(_, seed)| (**seed, parts.salt)).collect()
     }
 
-    /// Derives the keys of these fields on all processors, and forgets all others.
+    /// Derives the keys for `fields` on all CPUs, and evicts all other cached keys.
     pub fn prepare(&mut self, fields: &[Field]) {
         let parts = fields.iter().filter_map(|field| Parts::parse(&field.text));
         let wanted: BTreeSet<Source> = parts.flat_map(|parts| self.sources(&parts)).collect();
@@ -230,15 +230,12 @@ impl Opener {
         std::thread::scope(|scope| {
             let shares = new.chunks(new.len().div_ceil(threads).max(1));
             let running: Vec<_> = shares.map(|some| scope.spawn(move || derive(some))).collect();
-            // What is missing is derived when it is needed.
+            // Any missing keys are derived on demand.
             self.derived.extend(running.into_iter().filter_map(|one| one.join().ok()).flatten());
         });
     }
 
-    /// The secret in a field.
-    ///
-    /// # Errors
-    /// Why there is none.
+    /// Decrypts a field.
     pub fn open(&mut self, field: &Field) -> Result<Zeroizing<String>, Shut> {
         let plain = match Parts::parse(&field.text) {
             Some(parts) => self.open_parts(&parts)?,
@@ -267,7 +264,7 @@ impl Opener {
         Err(if sources.is_empty() { Shut::KeyMissing } else { Shut::WrongKey }(parts.number))
     }
 
-    /// A value with its fields in clear, and those that stay as they are.
+    /// Returns the value with its fields decrypted, and the fields that could not be decrypted.
     pub fn opened(&mut self, key: &str, value: &str) -> (Value, Vec<(Field, Shut)>) {
         let (mut opened, mut shut) = (parsed(value), Vec::new());
         for field in Field::within(key, value) {

@@ -1,4 +1,5 @@
-//! What is around the text of an export: gzip, and the multipart body that the API answers with by default.
+//! Unwraps the text of an export from gzip and from the multipart body that the API returns by
+//! default.
 
 use std::borrow::Cow;
 use std::convert::Infallible;
@@ -10,10 +11,10 @@ use serde_json::Value;
 
 use crate::{BYTES_MAX, Flaw};
 
-/// A multipart body around gzip, saved packed once more.
+/// Maximum nesting depth. Allows for gzip in a multipart body that was compressed again when saved.
 const LAYERS_MAX: usize = 4;
 
-/// The text, and why NeuVector would not take the file as it is.
+/// Returns the export's text, and a warning if NeuVector would not import the file as it is.
 pub(crate) fn text_of(bytes: &[u8]) -> Result<(String, Option<&'static str>), Flaw> {
     let (mut bytes, mut layers) = (Cow::Borrowed(bytes), Vec::new());
     while layers.len() < LAYERS_MAX {
@@ -47,7 +48,7 @@ fn unpacked(bytes: &[u8]) -> Result<Vec<u8>, Flaw> {
     }
 }
 
-/// A saved body has no header that would name it.
+/// Reads the multipart boundary from the first line, because a saved body has no HTTP headers.
 fn boundary(bytes: &[u8]) -> Option<String> {
     let first =
         bytes.trim_ascii_start().strip_prefix(b"--")?.split(|byte| *byte == b'\n').next()?;
@@ -59,13 +60,13 @@ fn first_part(bytes: &[u8], boundary: String) -> Result<Vec<u8>, Flaw> {
     let all = futures::stream::iter([Ok::<_, Infallible>(bytes.to_vec())]);
     let mut parts = multer::Multipart::new(all, boundary);
     let part = async { parts.next_field().await.ok()??.bytes().await.ok() };
-    // All of it is there: nothing is waited for.
+    // The whole body is in memory, so the future is ready immediately.
     let part = part.now_or_never().flatten();
     let cut = || Flaw::Damaged("the multipart body is truncated or was saved as text".to_owned());
     part.map(Vec::from).ok_or_else(cut)
 }
 
-/// What a text is that begins with no header.
+/// Returns an error that describes a file without an export header.
 pub(crate) fn what_else(text: &str) -> Flaw {
     let json = serde_json::from_str::<Value>(text).unwrap_or_default();
     Flaw::Other(match json["error"].as_str() {

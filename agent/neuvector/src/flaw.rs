@@ -1,29 +1,25 @@
-//! Why a file is not what it was given as.
+//! Errors from parsing NeuVector exports and store Secrets.
 
 use proto_types::Code;
 
-/// No export is read that is longer when it is unpacked. One of 6,000 rules has 5 MB.
+/// Maximum uncompressed size of an export. An export with 6,000 rules is 5 MB.
 pub const BYTES_MAX: u64 = 512 << 20;
 
-/// What keeps a file from being read.
+/// An error from parsing an export or a store Secret.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum Flaw {
-    /// It is something else.
     #[error("not a NeuVector export: {0}")]
     Other(String),
-    /// It was one.
     #[error("the export is damaged: {0}")]
     Damaged(String),
-    /// It is past the limit.
     #[error("the export exceeds the limit of 512 MiB uncompressed")]
     TooLarge,
-    /// It should hold keys.
     #[error("not a NeuVector store Secret: {0}")]
     NoSecret(String),
 }
 
 impl Flaw {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -34,7 +30,7 @@ impl Flaw {
         }
     }
 
-    /// What to do.
+    /// Returns the suggested fix.
     #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {

@@ -1,5 +1,7 @@
-//! NeuVector gives the id of a deleted rule to the next one. That one stays, and the old one comes back under another
-//! id: the one that an earlier restore gave it, or a free one.
+//! Resolves rule ID conflicts during a restore.
+//!
+//! NeuVector reuses the IDs of deleted rules. The newer rule keeps the ID, and the restored rule
+//! gets either the ID from an earlier restore or a free one.
 
 use std::collections::{BTreeMap, HashMap};
 use std::ops::Range;
@@ -10,12 +12,13 @@ use crate::export::{BY_PEOPLE, maker};
 use crate::order::{self, Head};
 use crate::{Export, endpoint};
 
-/// Those that people's rules have.
+/// Returns the ID range for user-defined rules.
 fn ids_of(key: &str) -> Range<u64> {
     if key.starts_with("admission_control/") { 1000..100_000 } else { 1..10_000 }
 }
 
-/// The keys that a rule with this id would have beside this one: denials and exceptions share their ids.
+/// Returns the keys that a sibling rule with this ID could have. Deny and exception rules share one
+/// ID space.
 fn keys_of(key: &str, id: u64) -> Vec<String> {
     let folder = key.rsplit_once('/').unwrap_or_default().0;
     match folder.rsplit_once('/').filter(|_| key.starts_with("admission_control/")) {
@@ -26,7 +29,7 @@ fn keys_of(key: &str, id: u64) -> Vec<String> {
     }
 }
 
-/// What a rule does, whatever its id and its times.
+/// Returns a string that identifies a rule's behavior, ignoring its ID and timestamps.
 fn content(key: &str, rule: &Value) -> String {
     let fields =
         ["from", "to", "ports", "action", "event", "group", "conditions", "actions", "criteria"];
@@ -34,8 +37,8 @@ fn content(key: &str, rule: &Value) -> String {
     fields.iter().fold(folder.to_owned(), |text, field| format!("{text} {}", rule[field]))
 }
 
-/// Whether a live rule is another than the past one of its key, and not that one changed. Only network rules say when
-/// they were made.
+/// Returns whether the live rule is a different rule, rather than an edited version of the
+/// backed-up one. Only network rules record their creation time.
 fn is_another(key: &str, was: &Value, is: &Value) -> bool {
     let differs = |field: &str| was[field] != is[field];
     match endpoint::split(key).0 {
@@ -45,7 +48,7 @@ fn is_another(key: &str, was: &Value, is: &Value) -> bool {
     }
 }
 
-/// Of these keys those that are given away, each with the one in its place.
+/// Maps each key whose ID has been reused to its replacement key.
 pub(crate) fn targets<'k>(
     past: &Export,
     live: &Export,
@@ -82,7 +85,7 @@ pub(crate) fn targets<'k>(
     given_away.into_iter().filter_map(target).collect()
 }
 
-/// The past with these rules under their targets, in their lists too.
+/// Returns a copy of `past` with the rules moved to their target IDs, including in the order lists.
 pub(crate) fn renumbered(past: &Export, targets: &BTreeMap<String, String>) -> Export {
     let (mut wanted, mut lists) = (past.clone(), HashMap::<String, HashMap<u64, u64>>::new());
     for (key, target) in targets {

@@ -1,5 +1,7 @@
-//! NeuVector's configuration as its controllers export it: read in whatever form people saved it, judged, opened with
-//! the store Secret, compared, and cut down to the part that is to come back. Pure. `docs/formats.md` has the format.
+//! Parses, validates, decrypts and compares NeuVector configuration exports, and builds reduced
+//! exports for partial restores.
+//!
+//! This crate performs no I/O. `docs/formats.md` describes the format.
 
 mod about;
 mod access;

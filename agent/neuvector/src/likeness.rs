@@ -1,5 +1,5 @@
-//! Whether two values of a key say the same. Sealed fields count by what they open to, and what a controller changes
-//! by itself does not count.
+//! Semantic comparison of NeuVector configuration values. Encrypted fields are compared by
+//! plaintext, and fields that the controller changes automatically are ignored.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -7,20 +7,20 @@ use serde_json::Value;
 use crate::export::{BY_RESOURCE, LEARNED, maker, parsed};
 use crate::{Export, Opener, endpoint, order};
 
-/// One field that differs.
+/// A field that differs between two values.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Change {
-    /// As `ldap.port`; empty for the whole value.
+    /// Field path, such as `ldap.port`. Empty for the whole value.
     pub field: String,
-    /// Null where it was not there.
+    /// Previous value, or null if absent.
     pub old: Value,
-    /// Null where it is not there.
+    /// New value, or null if absent.
     pub new: Value,
-    /// Whether it is sealed, and one side did not open: it may be the same.
+    /// Whether one side could not be decrypted, so the values may be equal.
     pub is_unopened: bool,
 }
 
-/// The fields of an endpoint that change with no act of anybody, or with each import.
+/// Returns the fields of the key's endpoint that change automatically or with every import.
 fn restless(key: &str) -> &'static [&'static str] {
     match endpoint::split(key).0 {
         "user" => &[
@@ -38,7 +38,8 @@ fn restless(key: &str) -> &'static [&'static str] {
     }
 }
 
-/// Go writes what is not set in several ways, and versions differ in which fields they have.
+/// Returns whether a value is unset. Go serializes unset values in several ways, and the set of
+/// fields varies by version.
 fn is_nothing(value: &Value) -> bool {
     match value {
         Value::Null => true,
@@ -76,7 +77,7 @@ fn walk(field: &str, old: &Value, new: &Value, found: &mut Vec<Change>) {
     }
 }
 
-/// What differs between two values of a key.
+/// Returns the differences between two values of a key.
 pub fn changes(key: &str, old: &str, new: &str, opener: &mut Opener) -> Vec<Change> {
     changes_after(key, [old, new], opener, |_| {})
 }
@@ -100,7 +101,7 @@ fn changes_after(
         }
         tidy(&mut value);
         match value.as_array().filter(|_| order::is_list(key)) {
-            // One change, however many rules moved.
+            // Report a single change, however many rules moved.
             Some(heads) => {
                 let ids: Vec<String> = heads.iter().map(|head| head["id"].to_string()).collect();
                 serde_json::json!({ "order": ids.join(" ") })
@@ -116,34 +117,32 @@ fn changes_after(
     found
 }
 
-/// How what a controller has stands to what it was given.
+/// The result of comparing a controller's value with the expected value.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Likeness {
-    /// It says the same.
     Equal,
-    /// The controller decides what it is, for this reason.
+    /// The controller manages the value, for the given reason.
     Own(&'static str),
-    /// It is not there.
     Missing,
     /// These fields differ.
     Differs(Vec<String>),
-    /// All is the same but for these sealed fields, of which nobody knows.
+    /// The values are equal except for these fields, which could not be decrypted.
     Unopened(Vec<String>),
 }
 
-/// What a controller was given, and what it has.
+/// An expected and an actual configuration to compare.
 #[derive(Clone, Copy)]
 pub struct Side<'e> {
-    /// What it was given.
+    /// The configuration that the controller was given.
     pub wanted: &'e Export,
-    /// What it has.
+    /// The configuration that the controller has.
     pub found: &'e Export,
 }
 
 const OF_RESOURCE: &str = "managed by a custom resource";
 
 impl<'e> Side<'e> {
-    /// Of a key that `wanted` has.
+    /// Compares a key that exists in `wanted`.
     pub fn likeness(self, key: &str, opener: &mut Opener) -> Likeness {
         let wanted = self.wanted.pairs.get(key).map_or("", String::as_str);
         let found = self.found.pairs.get(key).map(String::as_str);
@@ -155,7 +154,7 @@ impl<'e> Side<'e> {
         let tidy = |value: &mut Value| without_others(value, is_list);
         let mut changes = changes_after(key, [wanted, found.unwrap_or_default()], opener, tidy);
         if self.wanted.header.version != self.found.header.version {
-            // A newer one has defaults for what the older one did not know.
+            // Ignore the defaults that a newer version adds for fields that the older one lacked.
             changes.retain(|change| {
                 let pointer = format!("/{}", change.field.replace('.', "/"));
                 !change.old.is_null() || !was.is_null() && was.pointer(&pointer).is_some()
@@ -187,7 +186,8 @@ impl<'e> Side<'e> {
         }
     }
 
-    /// Network rules that the controller has learned since. A whole import takes them away, and leaves their groups.
+    /// Returns the network rules that the controller has learned since the backup. A full import
+    /// removes them but keeps their groups.
     pub fn learned_since(self) -> impl Iterator<Item = &'e String> {
         let rules = self.found.below(order::NETWORK_RULES);
         rules.filter(move |key| {
@@ -195,14 +195,15 @@ impl<'e> Side<'e> {
         })
     }
 
-    /// Keys that the controller has beside what it was given, and that a whole import takes away.
+    /// Returns the controller's additional keys that a full import removes.
     pub fn surplus(self) -> impl Iterator<Item = &'e String> {
         let keys = self.found.pairs.keys().filter(move |key| !self.wanted.pairs.contains_key(*key));
         keys.filter(move |key| !is_left_by_import(self.wanted, self.found, key))
     }
 }
 
-/// Takes out what custom resources put into a value; and of a list of rules the learned ones, which come and go.
+/// Removes entries contributed by custom resources. In a rule list, also removes learned rules,
+/// which are transient.
 fn without_others(value: &mut Value, is_list: bool) {
     let stays = |one: &Value| maker(one) != BY_RESOURCE && !(is_list && maker(one) == LEARNED);
     match value {
@@ -215,7 +216,7 @@ fn without_others(value: &mut Value, is_list: bool) {
     }
 }
 
-/// Whether learning makes such a change.
+/// Returns whether learning can explain the change.
 fn is_learned(key: &str, change: &Change) -> bool {
     match (endpoint::split(key).0, change.field.as_str()) {
         ("policy", "ports" | "applications" | "last_modified_at") => true,
@@ -229,7 +230,8 @@ fn is_learned(key: &str, change: &Change) -> bool {
     }
 }
 
-/// Whether a key of `found` that `wanted` lacks is there after a whole import: it is not purged, or is made again.
+/// Returns whether a key that only `found` has survives a full import, because it is not purged or
+/// is recreated.
 fn is_left_by_import(wanted: &Export, found: &Export, key: &str) -> bool {
     let Some(of) = endpoint::of_key(key).filter(|of| wanted.header.has(of.section)) else {
         return true;

@@ -1,4 +1,5 @@
-//! The order of rules, which is a key of its own. A rule that its list does not name has no effect.
+//! Reads and merges rule order lists. NeuVector stores the order under a separate key, and a rule
+//! that is not in its list has no effect.
 
 use std::collections::{BTreeSet, HashMap};
 
@@ -10,7 +11,7 @@ use crate::export::{BY_PEOPLE, BY_RESOURCE, FEDERATED, maker, parsed};
 pub(crate) const NETWORK_RULES: &str = "policy/default/rule/";
 const NETWORK_LIST: &str = "policy/default/ziprules";
 
-/// The key of the list that orders a rule, and the rule's id; none of what is no rule.
+/// Returns the key of a rule's order list and the rule's ID, or `None` if `key` is not a rule.
 pub(crate) fn list_of(key: &str) -> Option<(String, u64)> {
     let (folder, id) = key.rsplit_once('/')?;
     let list = match folder.split('/').collect::<Vec<_>>()[..] {
@@ -33,8 +34,8 @@ pub(crate) fn is_list(key: &str) -> bool {
     )
 }
 
-/// Whether there are network rules and nothing that puts them in force, or a list that names some and none of them.
-/// Before 3.2.1 the list had another name.
+/// Returns whether there are network rules without an order list, or an order list that names
+/// user-defined rules without any rules. The list had a different name before 3.2.1.
 pub(crate) fn is_half(export: &Export) -> bool {
     let lists = [NETWORK_LIST, "policy/default/rules"];
     match export.below(NETWORK_RULES).next() {
@@ -43,12 +44,12 @@ pub(crate) fn is_half(export: &Export) -> bool {
     }
 }
 
-/// One entry of a list.
+/// An entry of an order list.
 #[derive(Debug, Clone)]
 pub(crate) struct Head {
     pub(crate) id: u64,
     pub(crate) maker: u64,
-    /// As it was written.
+    /// The entry's raw JSON.
     text: String,
 }
 
@@ -59,7 +60,8 @@ impl Head {
         Self { id, maker: self.maker, text: value.to_string() }
     }
 
-    /// Federated rules stand first, then those of custom resources, then all others.
+    /// Returns the sort rank: federated rules first, then rules from custom resources, then all
+    /// others.
     const fn rank(&self) -> u8 {
         match self.maker {
             FEDERATED => 0,
@@ -82,7 +84,8 @@ pub(crate) fn text(heads: &[Head]) -> String {
     format!("[{}]", heads.iter().map(|head| &*head.text).collect::<Vec<_>>().join(","))
 }
 
-/// Of the chosen rules, those that `live` lacks or has elsewhere among their neighbours of `past`.
+/// Returns the chosen rules that are missing from `live` or have moved relative to their neighbors
+/// in `past`.
 pub(crate) fn out_of_place(live: &[Head], past: &[Head], chosen: &BTreeSet<u64>) -> BTreeSet<u64> {
     let places: HashMap<u64, usize> = live.iter().map(|head| head.id).zip(0..).collect();
     let mut next = usize::MAX;
@@ -94,7 +97,7 @@ pub(crate) fn out_of_place(live: &[Head], past: &[Head], chosen: &BTreeSet<u64>)
     let (mut last, mut moved) = (None, BTreeSet::new());
     for (head, before) in past.iter().zip(before.into_iter().rev()) {
         let place = places.get(&head.id).copied();
-        // Where its neighbours changed places with each other, the one before it decides.
+        // If the neighbors swapped places, the preceding one decides.
         let fits = place > last && (place < Some(before) || Some(before) < last);
         match chosen.contains(&head.id) && !fits {
             true => _ = moved.insert(head.id),
@@ -104,11 +107,12 @@ pub(crate) fn out_of_place(live: &[Head], past: &[Head], chosen: &BTreeSet<u64>)
     moved
 }
 
-/// The live list with the rules of `moved` behind those that they followed in the past. All others keep their order.
+/// Returns the live list with each rule in `moved` placed after its predecessor in `past`. All
+/// other rules keep their order.
 pub(crate) fn merged(live: &[Head], past: &[Head], moved: &BTreeSet<u64>) -> Vec<Head> {
     let staying: Vec<&Head> = live.iter().filter(|head| !moved.contains(&head.id)).collect();
     let places: HashMap<u64, usize> = staying.iter().map(|head| head.id).zip(0..).collect();
-    // What followed nothing goes before the first that followed it.
+    // Rules without a predecessor go before their first remaining successor.
     let mut gap = past.iter().find_map(|head| places.get(&head.id)).copied().unwrap_or(0);
     let past_higher = [0, 1, 2]
         .map(|rank| staying.iter().rposition(|head| head.rank() < rank).map_or(0, |at| at + 1));

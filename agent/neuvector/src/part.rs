@@ -1,5 +1,8 @@
-//! A part of a past configuration, and the reduced export that puts it into a live one: it purges nothing, and its
-//! lists are the live ones with the part put back in its place.
+//! Plans a partial restore of a NeuVector configuration and builds the reduced export that applies
+//! it.
+//!
+//! The reduced export purges nothing. Its order lists are the live lists with the restored rules
+//! reinserted.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -9,42 +12,43 @@ use crate::endpoint::{self, OF_GROUP};
 use crate::export::{BY_RESOURCE, FEDERATED, maker};
 use crate::{Export, Header, Likeness, Opener, Side, ids, order, sensor};
 
-/// Why a key is in a part.
+/// The reason why a key is included in a partial restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Reason {
-    /// Somebody named it.
+    /// The user selected the key.
     Chosen,
-    /// It belongs to a group that somebody named.
+    /// The key belongs to a selected group.
     OfGroup,
-    /// Something else in the part needs it, and it is missing.
+    /// The key is a missing dependency of another restored key.
     Needed,
 }
 
-/// One key of a part.
+/// One key of a partial restore.
 #[derive(Debug, Clone)]
 pub struct Piece {
-    /// In the past.
+    /// The key in the backup.
     pub key: String,
-    /// Under which it comes back: another one, where a rule's id was given to another rule since.
+    /// The key to restore to. It differs from `key` if the rule's ID has been reused.
     pub target: String,
-    /// Why it is there.
     pub reason: Reason,
-    /// How the live one stands to it. `place` is a rule's place in its list, `rules` are those of a sensor.
+    /// Comparison with the live value. The pseudo-field `place` is a rule's position in its list,
+    /// and `rules` are a sensor's rules.
     pub likeness: Likeness,
-    /// Why no import brings it back.
+    /// The reason why an import cannot restore this key, if any.
     pub obstacle: Option<&'static str>,
 }
 
-/// What is to come back.
+/// The plan for a partial restore.
 pub struct Part {
-    /// In the order of keys.
+    /// Keys to restore, sorted by key.
     pub pieces: Vec<Piece>,
-    /// The past, with every piece under its target.
+    /// The backed-up configuration, with every restored key moved to its target.
     pub wanted: Export,
 }
 
 impl Part {
-    /// What `is_chosen` takes, with all that belongs to it and that it needs, but for what `is_excluded` takes.
+    /// Selects the keys that match `is_chosen`, with their related keys and dependencies, except
+    /// those that match `is_excluded`.
     pub fn of(
         past: &Export,
         live: &Export,
@@ -67,7 +71,7 @@ impl Part {
         part
     }
 
-    /// How a configuration stands to each piece.
+    /// Compares each restored key with its value in `found`.
     pub fn likeness(&self, found: &Export, opener: &mut Opener) -> Vec<Likeness> {
         let mut misplaced = BTreeSet::new();
         for (list, ids) in by_list(self.pieces.iter()) {
@@ -93,7 +97,7 @@ impl Part {
         self.pieces.iter().map(of).collect()
     }
 
-    /// The export that writes these pieces into `live`, and nothing else.
+    /// Builds an export that writes only the `written` keys into `live`.
     #[must_use]
     pub fn reduced(&self, written: &[&Piece], live: &Export) -> Export {
         let pair = |piece: &&Piece| self.wanted.pairs.get_key_value(&piece.target);
@@ -121,7 +125,7 @@ impl Part {
         Export { header, pairs, remarks: Vec::new() }
     }
 
-    /// For each of these pieces that is a rule in force: its place in its list, and the rule that it has to follow.
+    /// Returns the list position and the predecessor's ID of each active rule in `written`.
     #[must_use]
     pub fn places(
         &self,
@@ -143,7 +147,8 @@ impl Part {
         written.iter().filter_map(of).collect()
     }
 
-    /// Keys of `found` that are in the same list as this piece, and that `before` has not.
+    /// Returns the keys of `found` that are in the same order list as `piece` and are not in
+    /// `before`.
     #[must_use]
     pub fn new_beside<'e>(piece: &Piece, before: &Export, found: &'e Export) -> Vec<&'e String> {
         let list = |key: &str| order::list_of(key).map(|(list, _)| list);
@@ -177,7 +182,7 @@ fn obstacle(key: &str, past: &Export, live: &Export) -> Option<&'static str> {
     }
 }
 
-/// The groups that a rule names.
+/// Returns the groups that a rule references.
 fn groups_of(key: &str, value: &Value) -> Vec<String> {
     let fields: &[&str] = match endpoint::split(key).0 {
         "policy" => &["from", "to"],
@@ -193,7 +198,7 @@ fn reasons(
     is_chosen: &dyn Fn(&str) -> bool,
     is_excluded: &dyn Fn(&str) -> bool,
 ) -> BTreeMap<String, Reason> {
-    // Lists are merged, and what nobody set cannot be written.
+    // Order lists are merged instead, and unset values cannot be written.
     let can_be = |key: &str| {
         past.pairs.get(key).is_some_and(|value| !value.is_empty())
             && !order::is_list(key)

@@ -1,7 +1,9 @@
-//! Bringing single objects back through the REST API, which logs nobody out as an import does.
+//! Restores individual objects through NeuVector's REST API, which, unlike an import, does not log
+//! users out.
 //!
-//! An export has an object as it is stored; the API takes another shape, and not every field.
-//! [`way`] gives the calls, and [`is_back`] judges a second export by what they can achieve.
+//! An export contains objects in their storage format. The API takes a different format and cannot
+//! set every field. [`way`] plans the calls, and [`is_back`] checks a second export against what
+//! those calls can achieve.
 
 mod access;
 mod back;
@@ -15,44 +17,45 @@ use serde_json::{Map, Value};
 
 pub use back::is_back;
 
-/// One request to a controller. It has no `Debug`: the body may hold passwords in clear text.
+/// A request to a controller. Does not implement `Debug`, because the body may contain plaintext
+/// passwords.
 #[derive(Clone, PartialEq)]
 pub struct Call {
     /// `POST` or `PATCH`.
     pub method: &'static str,
-    /// Like `/v1/group`; names in it are not escaped.
+    /// Request path, such as `/v1/group`. Names in it are not escaped.
     pub path: String,
-    /// To be sent as JSON.
+    /// JSON request body.
     pub body: Value,
 }
 
-/// An object that is to come back.
+/// An object to restore.
 #[derive(Clone, Copy)]
 pub struct Object<'a> {
-    /// Its key without `object/config/`, like `policy/default/rule/3`.
+    /// Key without `object/config/`, such as `policy/default/rule/3`.
     pub key: &'a str,
-    /// The value as the export has it, with sealed fields opened.
+    /// The value in the export, with its fields decrypted.
     pub wanted: &'a Value,
-    /// What the controller has now under that key, opened.
+    /// The controller's current value for the key, with its fields decrypted.
     pub live: Option<&'a Value>,
-    /// For a rule with an order list: the id of the live rule that it has to follow, or `None` for
-    /// the first place.
+    /// For a rule with an order list, the ID of the live rule that it must follow, or `None` for
+    /// the first position.
     pub after: Option<u64>,
-    /// For `file_monitor/GROUP`: the wanted `file_rule/GROUP`.
+    /// For `file_monitor/GROUP`, the `file_rule/GROUP` value to restore.
     pub file_rule: Option<&'a Value>,
 }
 
-/// How an object comes back.
+/// The API calls that restore an object.
 #[derive(Clone, Default)]
 pub struct Way {
-    /// To be sent in this order. There are none where the controller does the work by itself.
+    /// Calls to send, in order. Empty if the controller does the work automatically.
     ///
-    /// A controller learns of a new group, and makes its profiles, a moment after it has answered.
-    /// A call about such a group can get a 404 until then, and may be sent again.
+    /// A controller registers a new group and creates its profiles shortly after it responds. Until
+    /// then, a call for that group can return 404 and may be retried.
     pub calls: Vec<Call>,
-    /// For people, to be said beforehand: what will differ from the backup.
+    /// Expected differences from the backup, shown to the user before the restore.
     pub differs: Vec<&'static str>,
-    /// Whether the controller chooses its id, so that it may be found under another key.
+    /// Whether the controller assigns the ID, so the object may end up under a different key.
     pub has_new_id: bool,
 }
 
@@ -61,7 +64,7 @@ impl Way {
         self.calls.push(Call { method, path: path.into(), body });
     }
 
-    /// Makes a named object in its collection, or changes it if it is there.
+    /// Adds a call that creates a named object in its collection, or updates it if it exists.
     fn put(&mut self, object: &Object<'_>, collection: &str, name: &str, config: Value) {
         let body = serde_json::json!({"config": config});
         match object.live {
@@ -71,14 +74,13 @@ impl Way {
     }
 }
 
-/// Why the API cannot bring something back.
+/// The reason why the API cannot restore an object.
 type Refusal = &'static str;
 
-/// The calls that bring an object back. Where there is nothing live under the key of a group's
-/// profile, they count on the one that the controller makes for a new group.
+/// Plans the calls that restore an object. If a group's profile has no live value, the calls rely
+/// on the profile that the controller creates for a new group.
 ///
-/// # Errors
-/// Why the REST API cannot bring it back.
+/// The error is the reason why the REST API cannot restore the object.
 pub fn way(object: &Object<'_>) -> Result<Way, &'static str> {
     let kind =
         Kind::of(object.key).ok_or("this kind of object can only be restored by an import")?;
@@ -106,7 +108,8 @@ pub fn way(object: &Object<'_>) -> Result<Way, &'static str> {
     }
 }
 
-/// What has a lower one is sent first: groups, then their profiles, then rules, then the others.
+/// Returns the sort key for sending calls: groups first, then their profiles, then rules, then
+/// everything else.
 #[must_use]
 pub fn turn(key: &str) -> u8 {
     match Kind::of(key) {
@@ -117,7 +120,7 @@ pub fn turn(key: &str) -> u8 {
     }
 }
 
-/// What a key stands for.
+/// The type of object that a key identifies.
 #[derive(Clone, Copy)]
 enum Kind<'a> {
     Group(&'a str),
@@ -138,7 +141,7 @@ impl<'a> Kind<'a> {
         if matches!(name, "" | "." | "..") {
             return None;
         }
-        // To the API, an id of 0 means "choose one".
+        // The API treats ID 0 as a request to assign an ID.
         let id = name.parse().ok().filter(|id| *id != 0);
         Some(match folder {
             "group" => Self::Group(name),
@@ -168,10 +171,10 @@ const USER_MADE: u64 = 2;
 const CUSTOM_RESOURCE: u64 = 3;
 const FEDERATED: u64 = 4;
 
-/// What the API calls [`USER_MADE`].
+/// The API's name for [`USER_MADE`].
 const USER_CREATED: &str = "user_created";
 
-/// Who made an object or an entry. Those without a mark were made by people.
+/// Returns the `cfg_type` of an object or entry. A missing `cfg_type` means user-defined.
 fn origin(value: &Value) -> u64 {
     match number(value, "cfg_type") {
         0 => USER_MADE,
@@ -179,8 +182,8 @@ fn origin(value: &Value) -> u64 {
     }
 }
 
-// An export leaves out many fields that are empty, and the API leaves alone what is not sent. So
-// these give the empty value for a field that is missing.
+// An export omits many empty fields, and the API leaves omitted fields unchanged. These accessors
+// therefore return the empty value for a missing field.
 
 fn text<'a>(value: &'a Value, field: &str) -> &'a str {
     value[field].as_str().unwrap_or_default()
@@ -198,7 +201,7 @@ fn list<'a>(value: &'a Value, field: &str) -> &'a [Value] {
     value[field].as_array().map_or(&[], Vec::as_slice)
 }
 
-/// Adds to the object `to` the texts that have the same name in an export and in the API.
+/// Copies string fields that have the same name in the export and the API into the object `to`.
 fn with_texts(to: Value, from: &Value, fields: &[&str]) -> Value {
     let mut all: Map<_, _> =
         fields.iter().map(|field| ((*field).to_owned(), text(from, field).into())).collect();
@@ -208,8 +211,8 @@ fn with_texts(to: Value, from: &Value, fields: &[&str]) -> Value {
     all.into()
 }
 
-/// Whether an object would come back with other namespaces of its maker. They limit what it takes
-/// in and who may see it, and the API sets them from the caller, once.
+/// Returns whether the restored object would have different creator namespaces. They limit its
+/// scope and visibility, and the API sets them once, from the caller.
 fn has_other_maker(object: &Object<'_>) -> bool {
     let live = object.live.unwrap_or(&Value::Null);
     list(object.wanted, "creater_domains") != list(live, "creater_domains")

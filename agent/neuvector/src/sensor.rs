@@ -1,4 +1,5 @@
-//! Sensors of DLP and WAF. A sensor names its rules, and the rules of all sensors are in one more.
+//! Restores DLP and WAF sensors. A sensor lists only rule names, and one additional sensor holds
+//! the rules of all others.
 
 use std::collections::BTreeSet;
 
@@ -6,7 +7,7 @@ use serde_json::Value;
 
 use crate::{Export, endpoint};
 
-/// The key that holds the rules of a sensor; none of what is no sensor.
+/// Returns the key that holds a sensor's rules, or `None` if `key` is not a sensor.
 pub(crate) fn holder_of(key: &str) -> Option<&'static str> {
     match endpoint::split(key).0 {
         "dlp_rule" => Some("dlp_rule/sensor.dlpdfltnv"),
@@ -15,7 +16,7 @@ pub(crate) fn holder_of(key: &str) -> Option<&'static str> {
     }
 }
 
-/// The keys of the sensors that a group uses.
+/// Returns the keys of the sensors that a group uses.
 pub(crate) fn used_by(key: &str, value: &Value) -> Vec<String> {
     let folder = match endpoint::split(key).0 {
         "dlp_group" => "dlp_rule",
@@ -26,8 +27,8 @@ pub(crate) fn used_by(key: &str, value: &Value) -> Vec<String> {
     names.filter_map(|sensor| Some(format!("{folder}/{}", sensor["name"].as_str()?))).collect()
 }
 
-/// Gives `holder` the rules that a sensor had in the past, and says whether that changed it. Rules keep the ids that
-/// they have now; one whose id was given away gets the next.
+/// Copies a sensor's backed-up rules into `holder`, and returns whether it changed. Existing rules
+/// keep their current IDs, and a rule whose ID was reused gets the next free one.
 pub(crate) fn put_rules(holder: &mut Value, past: &Export, sensor: &str) -> bool {
     let before = past.value(holder_of(sensor).unwrap_or_default());
     let (names, mut is_changed) = (past.value(sensor)["rule_list_names"].take(), false);

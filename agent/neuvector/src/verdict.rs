@@ -1,4 +1,4 @@
-//! Whether an export is whole, and whether every field of it opens.
+//! Checks that an export is complete and that all of its encrypted fields can be decrypted.
 
 use std::collections::BTreeMap;
 
@@ -6,32 +6,33 @@ use serde::Serialize;
 
 use crate::{Export, Field, Opener, Seal, Shut};
 
-/// The worst that is to be said of an export.
+/// The most severe validation result for an export.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum State {
-    /// Nothing is known to be missing, and the keys at hand, if there are any, open all that is under a store Secret.
+    /// Nothing is known to be missing, and the available keys, if any, decrypt all fields encrypted
+    /// with a store Secret.
     Whole,
     /// Endpoints are missing.
     Incomplete,
-    /// Fields are of no use, whatever key there may be.
+    /// Some fields are unusable with any key.
     Damaged,
-    /// The keys at hand are not all, or not the right ones.
+    /// Some keys are missing or wrong.
     Unopened,
 }
 
-/// What was found of an export.
+/// The result of validating an export.
 #[derive(Debug)]
 pub struct Verdict {
     /// See [`Export::lacking`].
     pub lacking: Vec<&'static str>,
-    /// Every sealed field, and why it does not open if it does not.
+    /// Every encrypted field, with its decryption error if it has one.
     pub fields: Vec<(Field, Option<Shut>)>,
     has_keys: bool,
 }
 
 impl Verdict {
-    /// Opens every field.
+    /// Validates an export, trying to decrypt every field.
     pub fn of(export: &Export, opener: &mut Opener) -> Self {
         let fields = Field::all(export);
         opener.prepare(&fields);
@@ -43,12 +44,13 @@ impl Verdict {
         Self { lacking: export.lacking(), fields, has_keys: !opener.is_empty() }
     }
 
-    /// The fields that do not open.
+    /// Returns the fields that could not be decrypted.
     pub fn shut(&self) -> impl Iterator<Item = (&Field, Shut)> {
         self.fields.iter().filter_map(|(field, shut)| Some((field, (*shut)?)))
     }
 
-    /// For each key of the store Secret how many fields are under it, and how many of them it opens.
+    /// Returns, for each store Secret key number, how many fields use the key and how many of them
+    /// it decrypts.
     #[must_use]
     pub fn by_key(&self) -> BTreeMap<u32, (usize, usize)> {
         let mut counts = BTreeMap::<u32, (usize, usize)>::new();
@@ -62,13 +64,14 @@ impl Verdict {
         counts
     }
 
-    /// How many fields are under the vendor's fixed key.
+    /// Returns the number of fields encrypted with the vendor's hard-coded key.
     #[must_use]
     pub fn under_fixed_key(&self) -> usize {
         self.fields.iter().filter(|(field, _)| field.seal == Seal::Fixed).count()
     }
 
-    /// Whether fields are of no use. So is one that a key does not open which opens others.
+    /// Returns whether any field is unusable. This includes a field that fails with a key that
+    /// decrypts other fields.
     #[must_use]
     pub fn is_damaged(&self) -> bool {
         let by_key = self.by_key();
@@ -79,13 +82,13 @@ impl Verdict {
         })
     }
 
-    /// Whether a key of the store Secret opens none of its fields, or is not at hand.
+    /// Returns whether a store Secret key is unavailable or decrypts none of its fields.
     #[must_use]
     pub fn lacks_a_key(&self) -> bool {
         self.by_key().values().any(|(_, open)| *open == 0)
     }
 
-    /// In a word.
+    /// Returns the overall result.
     #[must_use]
     pub fn state(&self) -> State {
         match self.lacking[..] {

@@ -1,21 +1,21 @@
-//! Versions of NeuVector.
+//! Parses and compares NeuVector release versions.
 
 use std::fmt;
 
-/// The vendor's advisory about the fixed key.
+/// ID of the vendor's security advisory about the hard-coded key.
 pub const ADVISORY: &str = "GHSA-h773-7gf7-9m2x";
 
-/// A release. Builds between releases have none.
+/// A NeuVector release version. Development builds have none.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Version([u32; 3]);
 
 impl Version {
-    /// The first that seals under the store Secret.
+    /// The first release that encrypts with the store Secret.
     pub const OWN_KEY: Self = Self([5, 4, 7]);
-    /// The first that has every endpoint which is known to have a key always.
+    /// The first release that has all mandatory endpoints.
     pub(crate) const FIVE: Self = Self([5, 0, 0]);
 
-    /// Of `v5.4.7`, `5.4.7` or `5.4.7-s1`.
+    /// Parses `v5.4.7`, `5.4.7` or `5.4.7-s1`.
     #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let numbers = text.strip_prefix('v').unwrap_or(text).split(['-', '+']).next()?;
@@ -23,7 +23,7 @@ impl Version {
         Some(Self(numbers?.try_into().ok()?))
     }
 
-    /// By the tag of an image.
+    /// Parses the version from a container image tag.
     #[must_use]
     pub fn of_image(image: &str) -> Option<Self> {
         Self::parse(image.split('@').next()?.rsplit_once(':')?.1)

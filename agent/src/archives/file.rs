@@ -1,4 +1,4 @@
-//! A snapshot that somebody has as a file.
+//! Opens a Vault or Consul snapshot from a local file or a pipe.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -14,7 +14,7 @@ use super::Spool;
 /// Limits the temporary disk space that a snapshot from a pipe can use.
 const PIPED_BYTES_MAX: usize = 64 << 30;
 
-/// Reads a file that others read at the same time.
+/// Reads a shared file from the start, independently of concurrent readers.
 pub(super) struct FromStart {
     file: Arc<File>,
     at: u64,
@@ -56,10 +56,8 @@ impl Read for SpoolingReader {
     }
 }
 
-/// Reads a snapshot to its end. What comes through a pipe waits, sealed, in the temporary directory. Blocking.
-///
-/// # Errors
-/// When it cannot be read, or is not whole.
+/// Reads and validates a snapshot. Input from a pipe is spooled, encrypted, to the temporary
+/// directory. Blocking.
 pub fn open_file(path: &Path) -> Result<Snapshot, Flaw> {
     let file = File::open(path).map_err(Flaw::Unreadable)?;
     if file.metadata().map_err(Flaw::Unreadable)?.is_file() {
@@ -67,7 +65,7 @@ pub fn open_file(path: &Path) -> Result<Snapshot, Flaw> {
     }
     let spool = Spool::begin(&std::env::temp_dir()).map_err(Flaw::Unreadable)?;
     let mut input = SpoolingReader { from: file.take(PIPED_BYTES_MAX as u64), spool };
-    // Validated while it arrives, so that other input is refused before it fills the disk.
+    // Validate while reading, so that invalid input is rejected before it fills the disk.
     let checked = Snapshot::check_archive(&mut input);
     if input.from.limit() == 0 {
         let limit = InputLimit::new(PIPED_BYTES_MAX, "a snapshot from a pipe");

@@ -1,4 +1,4 @@
-//! Lines of plans and reports, and refusals, as all targets with a server have them.
+//! Plan entries, report entries and error conversions shared by all server-based restore targets.
 
 use agent_archive::Flaw;
 use proto_types::Code;
@@ -8,13 +8,13 @@ use crate::restore::{
     Action, Difference, ItemReport, LeftOut, Outcome, Planned, Policy, RestoreError,
 };
 
-/// What is done with one thing.
+/// The planned action for one item.
 pub(crate) struct Line {
     pub(crate) path: String,
     pub(crate) kind: &'static str,
     pub(crate) action: Action,
     pub(crate) reason: String,
-    /// Names, never values.
+    /// Names of the changed fields, never their values.
     pub(crate) changes: Vec<String>,
     pub(crate) bytes: u64,
     pub(crate) is_companion: bool,
@@ -27,7 +27,7 @@ impl Line {
         Self { path, kind, action, reason, changes, bytes: 0, is_companion: false, left_out: None }
     }
 
-    /// What is done where something else is in the way.
+    /// Returns the action that `policy` prescribes for a conflict.
     pub(crate) const fn by_policy(policy: Policy) -> Action {
         match policy {
             Policy::Skip => Action::Skip,
@@ -53,7 +53,7 @@ impl Line {
         }
     }
 
-    /// None where nothing differs.
+    /// Returns the difference, or `None` if the item is unchanged.
     pub(crate) fn difference(&self) -> Option<Difference> {
         (self.action != Action::Unchanged).then(|| Difference {
             path: self.path.clone(),
@@ -65,7 +65,7 @@ impl Line {
         })
     }
 
-    /// How it ends where all goes as planned.
+    /// Returns the report for an item whose action went as planned.
     pub(crate) fn as_planned(&self) -> ItemReport {
         match self.action {
             Action::Create => self.ended(Outcome::Created, ""),
@@ -82,7 +82,7 @@ impl Line {
     }
 }
 
-/// Ends a restore.
+/// Builds an error that aborts the restore.
 pub(crate) fn refusal(code: Code, words: impl ToString, remedy: &'static str) -> RestoreError {
     RestoreError::Target { code, remedy: Some(remedy), source: words.to_string().into() }
 }

@@ -1,4 +1,5 @@
-//! Where a snapshot came from, as its point keeps it: a restore that is told no address goes there.
+//! Records in a backup which server a snapshot came from. A restore without an explicit address
+//! targets that server.
 
 use bundle::{Item, ItemKind};
 use serde::{Deserialize, Serialize};
@@ -6,28 +7,28 @@ use serde::{Deserialize, Serialize};
 use super::Endpoint;
 use super::taken::{ORIGIN, attribute};
 
-/// What the root of such a source tells.
+/// The origin of a snapshot, stored in the source's root item.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(crate) struct Origin {
-    /// How a Vault was reached, if the source is one.
+    /// Vault endpoints, if the source is a Vault.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) vault: Vec<Endpoint>,
-    /// How a Consul was reached, if the snapshot is of one.
+    /// Consul endpoints, if the snapshot is from Consul.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(crate) consul: Vec<Endpoint>,
-    /// `NAMESPACE/NAME`.
+    /// The AppBinding, as `NAMESPACE/NAME`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) app_binding: Option<String>,
-    /// Beneath which of Consul's keys a Vault is.
+    /// The Consul KV prefix that holds Vault's storage.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) folder: Option<String>,
-    /// Of a Vault's unseal keys.
+    /// Generation of the Vault's unseal keys.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(crate) generation: Option<String>,
 }
 
 impl Origin {
-    /// Of the root of such a source; none of all other items.
+    /// Reads the origin from a source's root item. Returns `None` for all other items.
     pub(crate) fn of(item: &Item) -> Option<Self> {
         let is_root = item.kind == ItemKind::Record && item.key.path.is_empty();
         serde_json::from_slice(attribute(item, ORIGIN).filter(|_| is_root)?).ok()

@@ -1,5 +1,5 @@
-//! Taking a snapshot again until one counts: a server that is not ready is waited for, and a snapshot that is not
-//! whole, or not of the leader, is thrown away.
+//! Retry policy for taking snapshots. Waits for a server that is not ready, and discards snapshots
+//! that are damaged or not from the leader.
 
 use std::time::{Duration, Instant};
 
@@ -14,19 +14,19 @@ const PAUSE: Duration = Duration::from_millis(500);
 const ATTEMPTS_MAX: u32 = 4;
 const SECONDS_MAX: u64 = 3600;
 
-/// Why there is no snapshot.
+/// The reason why a snapshot attempt failed.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Miss {
-    /// It runs and cannot give one now.
+    /// The server is running but cannot provide a snapshot yet.
     #[error("{0}")]
     NotReady(String),
-    /// It gave one that does not count.
+    /// The server returned an unusable snapshot.
     #[error("the snapshot was discarded: {0}")]
     Spoilt(String),
-    /// Nothing helps but a person.
+    /// A permanent failure that requires manual intervention.
     #[error("{1}")]
     Never(Trouble, String),
-    /// Waiting does not help, and no finding says more than these words.
+    /// A permanent failure that has no specific finding.
     #[error("{1}")]
     Other(Code, String),
     #[error(transparent)]
@@ -43,7 +43,7 @@ impl From<Flaw> for Miss {
 }
 
 impl Miss {
-    /// Of a failure after a server was asked for its snapshot.
+    /// Classifies an error that occurred while downloading a snapshot.
     pub(crate) fn of_download(error: ServerError) -> Self {
         match error.code() {
             Code::Unavailable => Self::Spoilt(error.to_string()),
@@ -60,7 +60,7 @@ impl Miss {
         }
     }
 
-    /// As the reason why nothing of a source is taken.
+    /// Converts this into an error that fails the whole source.
     pub(crate) fn of_source(&self, name: &str) -> SourceError {
         let words = format!("cannot read the source {name}: {self}");
         SourceError::new(name, self.code(), words).because(match self {
@@ -73,17 +73,17 @@ impl Miss {
     }
 }
 
-/// How long a server is waited for.
+/// Timeouts for taking a snapshot from a server.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Patience {
-    /// Until it is ready.
+    /// Maximum time to wait for the server to become ready.
     pub(crate) wait: Duration,
-    /// Until the next byte of a snapshot.
+    /// Maximum time to wait for the next byte of a snapshot.
     pub(crate) stall: Duration,
 }
 
 impl Patience {
-    /// As a source's table says it.
+    /// Validates the timeouts from a source's config table and applies the defaults.
     pub(crate) fn checked(wait: Option<u64>, stall: Option<u64>, table: &mut Table<'_>) -> Self {
         let (wait, stall) = (wait.unwrap_or(120), stall.unwrap_or(10));
         for (key, seconds, least) in [("wait_seconds", wait, 0), ("stall_seconds", stall, 1)] {
@@ -97,12 +97,13 @@ impl Patience {
         Self { wait: Duration::from_secs(wait), stall: Duration::from_secs(stall) }
     }
 
-    /// A backup that is made for a change of another source waits for nobody.
+    /// Disables waiting for a backup that was triggered by a change in another source.
     pub(crate) const fn within(self, opening: &Opening<'_>) -> Self {
         if opening.is_partial { Self { wait: Duration::ZERO, ..self } } else { self }
     }
 
-    /// Has `take` try at the target of a restore, with how long a snapshot may stall.
+    /// Retries `take` against a restore target, with short timeouts. `take` receives the stall
+    /// timeout.
     pub(crate) async fn briefly<T>(
         mut take: impl AsyncFnMut(Duration) -> Result<T, Miss>,
     ) -> Result<T, Miss> {
@@ -110,7 +111,8 @@ impl Patience {
         short.until("target", &NoProgress, async |_| take(short.stall).await).await
     }
 
-    /// Has `take` try until it has a snapshot. It is told whether it is tried for the last time, should it spoil one.
+    /// Retries `take` until it returns a snapshot. Its argument is `true` if a discarded snapshot
+    /// would not be retried.
     pub(crate) async fn until<T>(
         self,
         source: &str,

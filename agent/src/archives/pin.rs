@@ -1,5 +1,5 @@
-//! TLS to a server that is known by its very certificate. Charts make such a one once, for a name that is in no
-//! address, and keep it long after its end.
+//! TLS certificate pinning. Helm charts generate a certificate once, for a name that matches no
+//! address, and keep using it long after it expires.
 
 use std::sync::Arc;
 
@@ -15,7 +15,8 @@ struct Pin {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// Trusts who has the key of the first certificate in this PEM; none where there is no certificate.
+/// Returns a TLS config that trusts only the first certificate in `pem`, or `None` if there is no
+/// certificate.
 pub(super) fn only(pem: &str) -> Option<ClientConfig> {
     let certificate = CertificateDer::from_pem_slice(pem.as_bytes()).ok()?;
     let provider = Arc::new(crypto::ring::default_provider());

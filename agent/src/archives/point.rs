@@ -1,4 +1,5 @@
-//! What a point has of one source with a snapshot, read back; and the same items as a safety file.
+//! Reads a snapshot source's items from a backup, and writes the same kind of items to a safety
+//! file.
 
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -18,15 +19,15 @@ use crate::restore::{
 };
 use crate::sources::{Source, list_all};
 
-/// Pieces that are fetched together: 16 MiB at most.
+/// Number of chunks fetched per batch: at most 16 MiB.
 const PIECES_AT_ONCE: usize = 16;
 
-/// Whether an item says that its source is at home where `is_home` says.
+/// Returns `Fit::Home` if the item is a source root whose origin satisfies `is_home`.
 pub(crate) fn fit(item: &Item, is_home: fn(&Origin) -> bool) -> Fit {
     if Origin::of(item).is_some_and(|origin| is_home(&origin)) { Fit::Home } else { Fit::Never }
 }
 
-/// One source of a point.
+/// One snapshot source within a backup.
 pub(crate) struct Share<'p> {
     pub(crate) point: &'p OpenedPoint,
     pub(crate) origin: Origin,
@@ -35,7 +36,7 @@ pub(crate) struct Share<'p> {
 }
 
 impl<'p> Share<'p> {
-    /// The one that is chosen.
+    /// Finds the single source that matches the request and `is_home`.
     pub(crate) fn of(
         point: &'p OpenedPoint,
         request: Request,
@@ -55,12 +56,12 @@ impl<'p> Share<'p> {
         }
     }
 
-    /// Whether all of it is wanted, and not some of what is in its snapshot.
+    /// Returns whether the whole source is selected, rather than some entries of its snapshot.
     pub(crate) fn is_whole(&self) -> bool {
         self.request.choice.is_whole()
     }
 
-    /// What says whether something of a name in its snapshot is wanted.
+    /// Returns a predicate that tests whether a path in the snapshot is selected.
     pub(crate) fn chooser(&self) -> impl Fn(&[u8]) -> bool + Send + use<> {
         let Choice { include, exclude, .. } = self.request.choice.clone();
         let source = (self.point.manifest().proofs.len() > 1).then(|| path_among(self.root, true));
@@ -73,8 +74,8 @@ impl<'p> Share<'p> {
         }
     }
 
-    /// Refuses patterns that match none of its records, before its snapshot is fetched. A point that was made without
-    /// keys has none.
+    /// Rejects patterns that match no record, before the snapshot is fetched. A backup made without
+    /// keys has no records and always passes.
     pub(crate) fn require_a_record(&self) -> Result<(), RestoreError> {
         let records = self.items().filter(|(_, item)| item.kind == ItemKind::Record);
         let mut paths =
@@ -95,7 +96,7 @@ impl<'p> Share<'p> {
         self.items().find(|(_, item)| item.key.path == name.as_bytes())
     }
 
-    /// One of its small files.
+    /// Reads one of the source's small files.
     pub(crate) async fn file(
         &self,
         name: &str,
@@ -104,12 +105,12 @@ impl<'p> Share<'p> {
         Ok(contents(self.point, &[place]).await?.remove(&place))
     }
 
-    /// The token that its snapshot was taken with.
+    /// Returns the token with which the snapshot was taken.
     pub(crate) async fn token(&self) -> Result<Option<Token>, RestoreError> {
         Ok(self.file(TOKEN).await?.and_then(|bytes| token_of(&String::from_utf8_lossy(&bytes))))
     }
 
-    /// Fetches its snapshot into a spool, and reads it to its end.
+    /// Downloads the snapshot into a spool and validates it.
     pub(crate) async fn snapshot(&self) -> Result<Snapshot, RestoreError> {
         let found =
             [Product::Vault, Product::Consul].into_iter().find_map(|p| self.item(file_of(p)));
@@ -128,13 +129,13 @@ impl<'p> Share<'p> {
         Ok(blocking(|| Snapshot::check(bytes)).await?)
     }
 
-    /// Where safety files go.
+    /// Returns the directory for safety files.
     pub(crate) fn safety_directory(&self) -> PathBuf {
         self.request.safety_directory.clone().unwrap_or_else(|| ".".into())
     }
 }
 
-/// Makes a safety file of what a target has now (invariant P1).
+/// Writes a safety file with the target's current state (invariant P1).
 pub(crate) async fn keep(
     point: &OpenedPoint,
     directory: &Path,

@@ -1,5 +1,5 @@
-//! HTTP to one server of Vault, Consul or NeuVector. No redirect is followed and no proxy is asked: a token goes where
-//! it was meant to. Bodies are never logged.
+//! HTTP client for one Vault, Consul or NeuVector server. It follows no redirects and uses no
+//! proxy, so tokens reach only the intended server. Bodies are never logged.
 
 use std::io::{Read, Write};
 use std::net::SocketAddr;
@@ -23,44 +23,45 @@ use super::{Spool, blocking};
 use crate::shown::plain;
 
 const CONNECT: Duration = Duration::from_secs(5);
-/// Of what a server knows without asking anybody.
+/// Timeout for requests that a server can answer from local state.
 const SOON: Duration = Duration::from_secs(5);
-/// While Vault takes in a snapshot it lets everything wait.
+/// Default request timeout. Vault blocks all requests while it installs a snapshot.
 const ANSWER: Duration = Duration::from_secs(60);
 const UPLOAD: Duration = Duration::from_secs(3600);
-/// Before its first byte a server goes through all of its state: so many times as long as between two.
+/// Timeout for the first byte of a snapshot, as a multiple of the stall timeout. A server scans its
+/// whole state before it responds.
 const FIRST_BYTE_STALLS: u32 = 12;
-/// Between the network and the disk: some megabytes.
+/// Number of chunks buffered between the network and the disk: a few megabytes.
 const CHUNKS_MAX: usize = 16;
 const CHUNK: u64 = 256 << 10;
 const WORDS_MAX: usize = 300;
 
 pub(crate) type Token = Zeroizing<String>;
 
-/// How one server is reached.
+/// Connection settings for one server.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Endpoint {
-    /// With its scheme.
+    /// URL, including the scheme.
     pub address: String,
-    /// PEM; none: this machine's authorities.
+    /// CA certificates in PEM. `None` uses the system trust store.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub ca: Option<String>,
-    /// The name in its certificate, where that is not the one in the address.
+    /// TLS server name, if it differs from the host in the address.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub server_name: Option<String>,
-    /// The one certificate that it may show, PEM, whoever issued that and for how long.
+    /// Pinned server certificate in PEM. Its issuer and validity period are not checked.
     #[serde(skip)]
     pub pin: Option<String>,
-    /// Whether its owner said that any certificate will do.
+    /// Whether the user has disabled certificate verification.
     #[serde(skip)]
     pub is_unverified: bool,
-    /// A certificate with its key, PEM.
+    /// Client certificate and private key in PEM.
     #[serde(skip)]
     pub identity: Option<Zeroizing<String>>,
 }
 
 impl Endpoint {
-    /// The same at another address.
+    /// Returns the same settings with another address.
     pub(crate) fn at(&self, address: &str) -> Self {
         Self { address: address.to_owned(), ..self.clone() }
     }
@@ -70,37 +71,32 @@ impl Endpoint {
     }
 }
 
-/// Why a server did not do what it was asked to.
+/// An error from a request to a server.
 #[derive(Debug, thiserror::Error)]
 pub enum ServerError {
-    /// It cannot be asked so.
+    /// The connection settings or the request are invalid.
     #[error("{0}")]
     Config(String),
-    /// It does not answer, or not to the end.
+    /// The server did not respond, or the response was incomplete.
     #[error("cannot reach {address}: {why}")]
     Silent {
-        /// Which.
         address: String,
-        /// As the system says it.
         why: String,
     },
-    /// It says no.
+    /// The server returned an error or an unexpected response.
     #[error("{address} returned HTTP {}: {words}", status.as_u16())]
     Refused {
-        /// Which.
         address: String,
-        /// Its status.
         status: StatusCode,
-        /// Its words.
+        /// The server's error message.
         words: String,
     },
-    /// This machine's disk does not take what it sends.
     #[error("cannot write the snapshot to a temporary file: {0}")]
     Spool(#[source] std::io::Error),
 }
 
 impl ServerError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -113,7 +109,7 @@ impl ServerError {
         }
     }
 
-    /// Whether the token is unknown there, or may not do it.
+    /// Returns whether the token is invalid or lacks permission.
     pub(crate) fn is_forbidden(&self) -> bool {
         matches!(self, Self::Refused { status, .. } if matches!(status.as_u16(), 401 | 403))
     }
@@ -130,7 +126,7 @@ pub(super) fn url(address: &str) -> Result<Url, ServerError> {
     })
 }
 
-/// What a server said.
+/// A server's response.
 pub(crate) struct Answer {
     address: String,
     pub(crate) status: StatusCode,
@@ -148,7 +144,7 @@ impl Answer {
         ServerError::Refused { address: self.address.clone(), status: self.status, words }
     }
 
-    /// Refuses all but success.
+    /// Converts a non-success status into an error.
     pub(crate) fn ok(self) -> Result<Self, ServerError> {
         #[derive(Deserialize)]
         #[serde(untagged)]
@@ -164,30 +160,31 @@ impl Answer {
         }
     }
 
-    /// Its body, whatever its status.
+    /// Parses the body as JSON, regardless of the status.
     pub(crate) fn body<T: DeserializeOwned>(&self) -> Result<T, ServerError> {
         let other = |_| self.refusal("unexpected response format");
         serde_json::from_slice(&self.body).map_err(other)
     }
 
-    /// The body of a success.
+    /// Parses the body of a successful response as JSON.
     pub(crate) fn json<T: DeserializeOwned>(self) -> Result<T, ServerError> {
         self.ok()?.body()
     }
 }
 
-/// One server. Calls that follow each other take the same connection, and so come to the same one behind a Service.
+/// An HTTP client for one server. Consecutive calls reuse the connection, and so reach the same pod
+/// behind a Service.
 #[derive(Clone)]
 pub(crate) struct Server {
     client: Client,
     base: Url,
     pub(crate) endpoint: Endpoint,
-    /// None: one that has no snapshots.
+    /// `None` for a product without snapshots.
     product: Option<Product>,
 }
 
 impl Server {
-    /// Asks it nothing yet.
+    /// Creates a client without connecting.
     pub(crate) async fn new(
         endpoint: &Endpoint,
         product: impl Into<Option<Product>>,
@@ -210,7 +207,7 @@ impl Server {
                 Certificate::from_pem_bundle(ca.as_bytes()).ok().filter(|all| !all.is_empty());
             client = client.tls_certs_only(all.ok_or_else(|| unusable("the CA certificate"))?);
         } else if base.scheme() == "http" || endpoint.is_unverified {
-            // An image may have no authorities at all.
+            // A container image may have no CA certificates at all.
             client = client.tls_certs_only([]);
         }
         if let Some(pem) = &endpoint.identity {
@@ -235,7 +232,7 @@ impl Server {
         &self.endpoint.address
     }
 
-    /// A request to a path below `/v1/`, each part of which is taken letter by letter.
+    /// Builds a request to a path under `/v1/`. Each path segment is taken literally.
     pub(crate) fn request(&self, method: Method, path: &str, token: Option<&Token>) -> Request<'_> {
         let request = self.request_at(method, &format!("/v1/{path}"));
         match (self.product, token) {
@@ -245,7 +242,7 @@ impl Server {
         }
     }
 
-    /// The same to a whole path, without a token.
+    /// Builds a request to an absolute path, without a token.
     pub(crate) fn request_at(&self, method: Method, path: &str) -> Request<'_> {
         let mut url = self.base.clone();
         if let Ok(mut parts) = url.path_segments_mut() {
@@ -255,7 +252,7 @@ impl Server {
         let request =
             Request { server: self, method, url, headers, body: None, form: None, patience };
         match self.product {
-            // Vault's own proxy wants it.
+            // Vault Proxy requires this header.
             Some(Product::Vault) => request.header("x-vault-request", "true"),
             Some(Product::Consul) | None => request,
         }
@@ -278,7 +275,7 @@ impl Server {
         self.request(Method::POST, path, token).json(body).send().await
     }
 
-    /// What it says without a token, and at once if it runs.
+    /// Sends an unauthenticated GET with a short timeout.
     pub(crate) async fn look(&self, path: &str) -> Result<Answer, ServerError> {
         self.request(Method::GET, path, None).soon().send().await
     }
@@ -295,7 +292,8 @@ impl Server {
     }
 }
 
-/// The innermost one: the others name the URL, which may name a secret.
+/// Returns the innermost cause. The outer errors include the URL, which may contain a secret's
+/// name.
 fn cause(error: &(dyn std::error::Error + 'static)) -> String {
     if let Some(message) = certificate_time::explain(error, "the server's certificate") {
         return message;
@@ -308,7 +306,7 @@ fn silent(endpoint: &Endpoint, error: &(dyn std::error::Error + 'static)) -> Ser
     ServerError::Silent { address: endpoint.address.clone(), why: cause(error) }
 }
 
-/// One that is being made.
+/// A request builder.
 pub(crate) struct Request<'s> {
     server: &'s Server,
     method: Method,
@@ -333,17 +331,17 @@ impl Request<'_> {
         self.bytes(serde_json::to_vec(body).unwrap_or_default())
     }
 
-    /// Waits for seconds only.
+    /// Sets a short timeout.
     pub(crate) fn soon(self) -> Self {
         Self { patience: SOON, ..self }
     }
 
-    /// Waits for so long.
+    /// Sets the timeout.
     pub(crate) fn within(self, patience: Duration) -> Self {
         Self { patience, ..self }
     }
 
-    /// Its value is never logged.
+    /// Adds a header whose value is never logged.
     pub(crate) fn header(mut self, name: &'static str, value: &str) -> Self {
         if let Ok(mut value) = HeaderValue::from_str(value) {
             value.set_sensitive(true);
@@ -352,7 +350,7 @@ impl Request<'_> {
         self
     }
 
-    /// With a file, as the field of a form.
+    /// Attaches a file as a multipart form field.
     pub(crate) fn file(self, field: &'static str, name: &'static str, bytes: Vec<u8>) -> Self {
         Self { form: Some(Form::new().part(field, Part::bytes(bytes).file_name(name))), ..self }
     }
@@ -371,9 +369,11 @@ impl Request<'_> {
         server.answer(response.map_err(|error| silent(&server.endpoint, &error))?).await
     }
 
-    /// Reads a snapshot as fast as it comes, into a spool in `directory`. Where nothing moves for `stall`, in the
-    /// network or on this machine's disk, the connection is closed: while a leader sends, it cannot step down, and
-    /// whatever comes after that wish waits with it.
+    /// Downloads a snapshot at full speed into a spool in `directory`.
+    ///
+    /// Closes the connection if the network or the local disk makes no progress for `stall`. A
+    /// leader cannot step down while it is sending a snapshot, and a pending step-down blocks all
+    /// later requests.
     pub(crate) async fn download(
         self,
         directory: &Path,
@@ -407,7 +407,7 @@ impl Request<'_> {
                 };
                 match timeout(stall, sender.send(chunk)).await {
                     Ok(Ok(())) => {}
-                    // The writer says why it ended.
+                    // The writer reports why it stopped.
                     Ok(Err(_)) => return Ok(()),
                     Err(_) => return Err(ServerError::Spool(std::io::ErrorKind::TimedOut.into())),
                 }
@@ -418,7 +418,8 @@ impl Request<'_> {
         Ok((headers, bytes))
     }
 
-    /// Sends a snapshot, if it is exactly as this product writes them: Vault ends at one that lacks a member.
+    /// Uploads a snapshot, provided that it is packaged exactly as this product writes it. Vault
+    /// exits if an archive member is missing.
     pub(crate) async fn upload(self, snapshot: &Snapshot) -> Result<Answer, ServerError> {
         let exact = snapshot.require_exact(self.server.product.unwrap_or(snapshot.product));
         exact.map_err(|flaw| {

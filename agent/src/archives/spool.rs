@@ -1,5 +1,5 @@
-//! Where a snapshot waits while it is judged: sealed, in a file without a name, which is gone with this process
-//! however that ends.
+//! Encrypted temporary storage for a snapshot during validation. The file is unnamed, so it
+//! disappears however the process exits.
 
 use std::fs::File;
 use std::io::{self, Read, Write};
@@ -12,7 +12,7 @@ use proto_types::env::SystemRandom;
 
 use super::file::FromStart;
 
-/// One that is being written.
+/// A snapshot spool that is being written.
 pub(crate) struct Spool(Sealer<File>);
 
 struct Spooled {
@@ -36,7 +36,7 @@ impl Write for Spool {
         self.0.add(bytes).map(|()| bytes.len())
     }
 
-    /// Nobody reads it before it is finished, nor after a crash.
+    /// Does nothing: the spool is never read before it is finished or after a crash.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }

@@ -1,5 +1,5 @@
-//! A snapshot that counts, as the items of a source: the archive, its keys, and a record for each thing in it that
-//! people know by name. `docs/formats.md` has them.
+//! Presents a validated snapshot as a backup source. The items are the archive, its keys, and one
+//! record for each named entry. `docs/formats.md` describes them.
 
 use std::collections::BTreeMap;
 
@@ -13,24 +13,24 @@ use crate::sources::{
     Source, SourceError, Trouble, Troubles, Version,
 };
 
-/// The keys that open a snapshot, or that its servers need.
+/// Item name of the keys that decrypt the snapshot or that its servers need.
 pub(crate) const KEYS: &str = "keys.json";
-/// The token that it was taken with.
+/// Item name of the token with which the snapshot was taken.
 pub(crate) const TOKEN: &str = "token";
-/// Attributes of a record, in the order of their names.
+/// Extended attribute names of a record, in sorted order.
 pub(crate) const ABOUT: &str = "about";
 const MARK: &str = "mark";
 const OF: &str = "of";
 pub(super) const ORIGIN: &str = "origin";
 
-/// What is within snapshots.
+/// Describes the items that represent snapshot entries.
 pub(crate) const ITEMS: Items = Items { kind: ItemKind::Record, is_called };
 
 fn is_called(path: &[u8], name: Name<'_>) -> bool {
     name.namespaces.is_empty() && (path == name.text.as_bytes() || name.pattern.matches(path))
 }
 
-/// What the archive of a product is called among the items.
+/// Returns the item name of a product's archive.
 pub(crate) const fn file_of(product: Product) -> &'static str {
     match product {
         Product::Vault => "vault.snap",
@@ -38,7 +38,7 @@ pub(crate) const fn file_of(product: Product) -> &'static str {
     }
 }
 
-/// Whether an item of such a source is its archive.
+/// Returns whether an item of a snapshot source is its archive.
 pub(crate) fn is_snapshot(item: &Item) -> bool {
     [Product::Vault, Product::Consul].iter().any(|of| item.key.path == file_of(*of).as_bytes())
 }
@@ -48,24 +48,24 @@ pub(crate) fn attribute<'i>(item: &'i Item, name: &str) -> Option<&'i [u8]> {
     found.map(|xattr| &xattr.value[..])
 }
 
-/// What a record says of itself, as its versions; none of other items.
+/// Returns a record's summary, such as its versions, or `None` for other items.
 #[must_use]
 pub fn about(item: &Item) -> Option<String> {
     let about = attribute(item, ABOUT).filter(|_| item.kind == ItemKind::Record)?;
     Some(String::from_utf8_lossy(about).into_owned())
 }
 
-/// Whether an item is a secret, a mount or a key of this product.
+/// Returns whether an item is a secret, mount or key of `product`.
 #[must_use]
 pub fn is_record_of(item: &Item, product: Product) -> bool {
     item.kind == ItemKind::Record && attribute(item, OF) == Some(product.name().as_bytes())
 }
 
-/// Something in a snapshot.
+/// Describes one entry of a snapshot.
 pub(crate) struct Record {
-    /// None of the root, which stands for all of it.
+    /// `None` for the root record, which represents the whole snapshot.
     pub(crate) of: Option<Product>,
-    /// For people; never a value.
+    /// Human-readable summary. Never contains a value.
     pub(crate) about: String,
     pub(crate) mark: Mark,
     pub(crate) modified_ms: Option<u64>,
@@ -77,7 +77,7 @@ enum Content {
     Record(Record),
 }
 
-/// The items of one snapshot.
+/// A source that provides the items of one snapshot.
 pub(crate) struct Taken {
     name: String,
     origin: Vec<u8>,
@@ -87,7 +87,7 @@ pub(crate) struct Taken {
 }
 
 impl Taken {
-    /// With its root alone.
+    /// Creates a source with only the root record.
     pub(crate) fn new(name: &str, origin: &Origin, about: String) -> Self {
         let root =
             Content::Record(Record { of: None, about, mark: Mark::default(), modified_ms: None });
@@ -105,17 +105,17 @@ impl Taken {
             .insert(file_of(snapshot.product).into(), Content::Snapshot(Box::new(snapshot)));
     }
 
-    /// Adds a file that goes into the key bundle.
+    /// Adds a file that is stored in the key bundle.
     pub(crate) fn add_key(&mut self, name: &str, bytes: Zeroizing<Vec<u8>>) {
         self.contents.insert(name.into(), Content::Key(bytes));
     }
 
-    /// Its path has a `/`, which those of files have not.
+    /// Adds a record. Record paths contain a `/`, and file names do not.
     pub(crate) fn add_record(&mut self, path: impl Into<Vec<u8>>, record: Record) {
         self.contents.insert(path.into(), Content::Record(record));
     }
 
-    /// `why` is for this machine's owner.
+    /// Records an issue. `why` is for the administrator of this machine.
     pub(crate) fn add_trouble(&mut self, trouble: Trouble, why: impl ToString) {
         let why = why.to_string();
         tracing::warn!(
@@ -127,7 +127,7 @@ impl Taken {
         self.troubles.push((trouble, why.into_bytes()));
     }
 
-    /// The last point's keys are still those of its snapshot.
+    /// Carries over the keys from the previous backup, which still match this snapshot.
     pub(crate) const fn keep_last_keys(&mut self) {
         self.keys_stay = true;
     }
@@ -163,7 +163,7 @@ impl Source for Taken {
         for (path, content) in &self.contents {
             let (kind, size, place, end) = match content {
                 Content::Snapshot(snapshot) => {
-                    // Vault seals its values itself.
+                    // Vault encrypts its values itself.
                     let is_clear = snapshot.product == Product::Consul;
                     let place = if is_clear { Place::Secret } else { Place::Config };
                     (ItemKind::File, snapshot.archive.meta.size, place, End::of(None))
@@ -185,7 +185,8 @@ impl Source for Taken {
         Ok(listing)
     }
 
-    /// Whatever fails here leaves nothing of the source in the point: no archive is ever beside other keys than its own.
+    /// Any failure here drops the whole source from the backup, so an archive is never stored with
+    /// the wrong keys.
     fn read(&self, entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError> {
         Ok(match self.contents.get(&entry.path).ok_or(ReadError::OutOfReach)? {
             Content::Snapshot(snapshot) => Box::new(snapshot.pieces().map_err(lost)?),

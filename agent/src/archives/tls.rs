@@ -1,4 +1,4 @@
-//! What people say of how a server is reached: addresses, files of TLS, and a token in a file.
+//! User-supplied connection settings for a server: addresses, TLS files and a token file.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use super::{Endpoint, ServerError, Token};
 use crate::shown;
 use crate::sources::{Said, Table};
 
-/// One address, or those of several nodes.
+/// One address, or the addresses of several nodes.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected an address or a list of addresses")]
 pub(crate) enum Addresses {
@@ -20,7 +20,7 @@ pub(crate) enum Addresses {
 }
 
 impl Addresses {
-    /// What makes no sense is a problem.
+    /// Validates the addresses, reporting invalid ones to `table`.
     pub(crate) fn checked(given: Option<Self>, table: &mut Table<'_>) -> Vec<String> {
         let addresses = match given {
             None => Vec::new(),
@@ -34,16 +34,16 @@ impl Addresses {
     }
 }
 
-/// What a server is known by, and what it is shown.
+/// TLS settings for verifying a server and authenticating to it.
 #[derive(Debug, Clone, Default)]
 pub struct TlsFiles {
-    /// Whom its certificate is from; none: one of this machine's authorities.
+    /// CA certificate file. `None` uses the system trust store.
     pub ca: Option<PathBuf>,
-    /// For a server that asks for one.
+    /// Client certificate file, for mTLS.
     pub certificate: Option<PathBuf>,
-    /// Of that certificate.
+    /// Private key file of the client certificate.
     pub key: Option<PathBuf>,
-    /// The name in its certificate, where that is not the one in its address.
+    /// TLS server name, if it differs from the host in the address.
     pub server_name: Option<String>,
 }
 
@@ -56,7 +56,7 @@ fn read(limit: InputLimit, path: &Path) -> Result<Zeroizing<String>, ServerError
 }
 
 impl TlsFiles {
-    /// With paths as a config means them.
+    /// Validates the settings and resolves paths relative to the config's base directory.
     pub(crate) fn checked(self, table: &mut Table<'_>) -> Self {
         if self.certificate.is_some() != self.key.is_some() {
             table.problem("certificate", "set both `certificate` and `key`, or neither");
@@ -66,13 +66,14 @@ impl TlsFiles {
         Self { ca, certificate, key, server_name: self.server_name }
     }
 
-    /// Says all that a point depends on.
+    /// Records all settings on which a backup depends.
     pub(crate) fn say(&self, said: &mut Said) {
         said.is("ca", self.ca.as_deref().unwrap_or("".as_ref()));
         said.is("server_name", self.server_name.as_deref().unwrap_or_default());
     }
 
-    /// An endpoint with what these files say in place of what it has. They are read each time: somebody renews them.
+    /// Returns `endpoint` with these settings applied. The files are read on every call, because
+    /// they may be renewed.
     pub(crate) fn over(&self, mut endpoint: Endpoint) -> Result<Endpoint, ServerError> {
         if let Some(ca) = &self.ca {
             (endpoint.ca, endpoint.is_unverified) =
@@ -89,17 +90,14 @@ impl TlsFiles {
     }
 }
 
-/// A token without the line's end and the quotes that it may be saved with.
+/// Parses a token, stripping surrounding whitespace and quotes.
 pub(crate) fn token_of(text: &str) -> Option<Token> {
     let word = text.trim().trim_matches('"');
     let is_one = !word.is_empty() && word.bytes().all(|byte| byte.is_ascii_graphic());
     is_one.then(|| Zeroizing::new(word.to_owned()))
 }
 
-/// The token in a file.
-///
-/// # Errors
-/// When it cannot be read, or has something else.
+/// Reads a token from a file, which must contain nothing else.
 pub fn read_token(path: &Path) -> Result<Zeroizing<String>, ServerError> {
     token_of(&read(InputLimit::CREDENTIAL, path)?).ok_or_else(|| {
         ServerError::Config(format!("{} must contain only a token", shown::path(path)))

@@ -1,5 +1,5 @@
-//! Comparing what sources list with what the last point holds, and putting together from both what the new
-//! point changes. Pure.
+//! Compares source listings with the previous backup, and computes the new backup's changes from
+//! both. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -14,33 +14,35 @@ use super::previous::Previous;
 use super::seal::SealOutput;
 use crate::sources::{Attributes, Bond, Entry, Place, Trouble, Troubles, Unknown, Version, above};
 
-/// So many bundles are kept for what could not be listed, and as many for what was listed and not read.
+/// Maximum number of bundles retained for items that could not be listed. The same limit applies
+/// separately to items that were listed but could not be read.
 const CARRIED_BUNDLES_MAX: usize = 48;
 
-/// What becomes of an entry. There may be very many: what the last point has is not kept twice.
+/// How a listed entry is handled. There can be very many, so data of the previous backup is
+/// referenced by index and not copied.
 #[derive(Debug, Clone, Copy, PartialEq)]
 pub(crate) enum Fate {
-    /// It is as the last point has it, at this place among its items.
+    /// Unchanged from the previous backup's item at this index.
     Same { item: u32, place: Place, bond: Option<Bond> },
-    /// It could not be listed, and is as the last point has it. Nobody can read it.
+    /// Could not be listed, and is carried over from the previous backup. It cannot be reread.
     Carried { item: u32 },
-    /// It is read. `entry`: its place among those of the survey.
+    /// Must be read. `entry` indexes the survey's entries.
     Read { entry: u32, last: Last, bond: Option<Bond> },
 }
 
-/// What the last point has at the path of an entry that is read.
+/// The previous backup's item at the path of an entry that must be read.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Last {
     Nothing,
-    /// An item that looks otherwise.
+    /// An item with different metadata.
     Other(u32),
-    /// One that it probably equals: what decisions before the reading go by. An agent that lost its hints reads
-    /// everything, but has no reason to send everything.
+    /// An item that is probably identical. Decisions made before reading rely on this: an agent
+    /// that lost its version cache reads everything, but need not upload everything.
     Alike(u32),
 }
 
 impl Fate {
-    /// The place of the item that it equals, or probably does.
+    /// Returns the index of the previous item that is certainly or probably identical.
     fn alike(&self) -> Option<usize> {
         match self {
             Self::Same { item, .. } | Self::Carried { item } => Some(*item as usize),
@@ -49,7 +51,7 @@ impl Fate {
         }
     }
 
-    /// The place of the item that the last point has at its path.
+    /// Returns the index of the previous item at the same path.
     fn last(&self) -> Option<u32> {
         match self {
             Self::Same { item, .. } | Self::Carried { item } => Some(*item),
@@ -73,27 +75,27 @@ impl Fate {
     }
 }
 
-/// One source's entries, sorted by path, with what becomes of each.
+/// One source's entries, sorted by path, and how each is handled.
 pub(crate) struct Survey {
     pub(crate) source: String,
     pub(crate) fates: Vec<Fate>,
-    /// What is read, until [`Self::take_entries`].
+    /// Entries to read, until [`Self::take_entries`] removes them.
     entries: Vec<Entry>,
-    /// Whether the source is out of reach.
+    /// Whether the source is unreachable.
     pub(crate) is_failed: bool,
-    /// Whether nobody asked it, and this is what the last point holds of it.
+    /// Whether the source was not listed, and its items come from the previous backup.
     pub(crate) is_as_last: bool,
     /// See [`crate::sources::Listing::metadata`].
     pub(crate) metadata: Vec<u8>,
-    /// Where the last point's items go on.
+    /// Cursor into the previous backup's items.
     at: usize,
 }
 
 impl Survey {
-    /// Of a source that is out of reach: everything as the last point has it. A source that cannot be
-    /// asked deleted nothing.
+    /// Carries over all items of an unreachable source. An unreachable source must not be treated
+    /// as having deleted them.
     pub(crate) fn of_last(source: &str, previous: Option<&Previous>) -> Self {
-        // What is nowhere cannot be carried over.
+        // Items whose data is no longer stored cannot be carried over.
         let items = items_of(previous.filter(|previous| !previous.is_absent));
         let of_source = (0_u32..).zip(items).filter(|(_, item)| item.key.source == source);
         let fates = of_source.map(|(item, _)| Fate::Carried { item }).collect();
@@ -101,7 +103,8 @@ impl Survey {
         Self { fates, metadata, is_failed: true, is_as_last: true, ..Self::begin(source, None) }
     }
 
-    /// Of a source that is not to be asked now. `None` where the last point has nothing new of it.
+    /// Reuses the previous items of a source that this run skips. Returns `None` if the previous
+    /// backup did not read the source.
     pub(crate) fn as_last(source: &str, previous: &Previous) -> Option<Self> {
         let mut proofs = previous.current.proofs.iter();
         let proof = proofs.find(|proof| proof.source == source)?;
@@ -109,7 +112,7 @@ impl Survey {
         is_known.then(|| Self { is_failed: false, ..Self::of_last(source, Some(previous)) })
     }
 
-    /// Begins to compare a source with the last point.
+    /// Starts comparing a source with the previous backup.
     pub(crate) fn begin(source: &str, previous: Option<&Previous>) -> Self {
         let at = items_of(previous).partition_point(|item| item.key.source.as_str() < source);
         Self {
@@ -123,7 +126,7 @@ impl Survey {
         }
     }
 
-    /// Compares the next entry, in the order of paths.
+    /// Compares the next entry. Entries must arrive in path order.
     pub(crate) fn add(&mut self, mut entry: Entry, previous: Option<&Previous>) {
         let items = items_of(previous);
         let is_before = |item: &Item| item.key.source == self.source && item.key.path < entry.path;
@@ -133,7 +136,7 @@ impl Survey {
         let item = items.get(self.at);
         let item = item.filter(|i| i.key.source == self.source && i.key.path == entry.path);
         if let Some(item) = item.filter(|_| entry.version.is_none() && entry.size == 0) {
-            // Only reading tells anything of it: the last size is as good a guess as any.
+            // Nothing is known without reading it, so use the previous size as an estimate.
             entry.size = item.size;
         }
         let last = match (item, u32::try_from(self.at)) {
@@ -153,22 +156,22 @@ impl Survey {
         }
     }
 
-    /// Gives away what has to be read, in the order of its fates.
+    /// Removes and returns the entries to read, in path order.
     pub(crate) fn take_entries(&mut self) -> Vec<Entry> {
         let mut entries = std::mem::take(&mut self.entries);
         entries.sort_unstable_by(|a, b| a.path.cmp(&b.path));
         entries
     }
 
-    /// Adds what the last point holds at and below paths of which nobody knows what is there now, as far as the
-    /// source still `chooses` it, with the directories above.
+    /// Carries over the previous items at and below paths whose current state is unknown, together
+    /// with their parent directories, if the source still `chooses` them.
     pub(crate) fn carry_over(
         &mut self,
         unknown: &Unknown,
         chooses: impl Fn(&[u8]) -> bool,
         previous: Option<&Previous>,
     ) {
-        // What is nowhere cannot be carried over.
+        // Items whose data is no longer stored cannot be carried over.
         let Some(previous) = previous.filter(|known| !unknown.is_empty() && !known.is_absent)
         else {
             return;
@@ -197,7 +200,7 @@ impl Survey {
         self.fates.sort_by(|a, b| path_of(a).cmp(path_of(b)));
     }
 
-    /// Has everything read anew whose blobs are in one of these bundles.
+    /// Marks every item with blobs in one of `bundles` for rereading.
     pub(crate) fn read_again(&mut self, previous: &Previous, bundles: &BTreeSet<BundleId>) {
         self.read_those(previous, |item| {
             let mut pieces = item.content.iter().filter_map(Piece::config_blob);
@@ -205,7 +208,7 @@ impl Survey {
         });
     }
 
-    /// Has everything read anew.
+    /// Marks every item for rereading.
     pub(crate) fn read_all(&mut self, previous: &Previous) {
         self.read_those(previous, |_| true);
     }
@@ -215,7 +218,7 @@ impl Survey {
             let Fate::Same { item: at, place, bond } = *fate else { continue };
             let item = &previous.current.items[at as usize];
             if is_wanted(item) {
-                // It was listed as the last point has it.
+                // The listing matched the previous item.
                 let version = previous.hints[at as usize];
                 let entry = Entry { place, bond, ..entry_of(item, version) };
                 *fate = read(&mut self.entries, entry, Last::Alike(at));
@@ -224,7 +227,7 @@ impl Survey {
     }
 }
 
-/// The fate of an entry that is read.
+/// Queues an entry for reading.
 fn read(entries: &mut Vec<Entry>, entry: Entry, last: Last) -> Fate {
     let bond = entry.bond;
     entries.push(entry);
@@ -236,13 +239,13 @@ pub(crate) fn items_of(previous: Option<&Previous>) -> &[Item] {
     previous.map(|previous| previous.current.items.as_slice()).unwrap_or_default()
 }
 
-/// A source's metadata in the previous backup; empty if it has none.
+/// Returns a source's metadata in the previous backup, or an empty slice.
 pub(crate) fn metadata_of<'p>(previous: Option<&'p Previous>, source: &str) -> &'p [u8] {
     previous.and_then(|previous| previous.current.metadata.get(source)).map_or(&[], Vec::as_slice)
 }
 
-/// Bundles that are needed for items which nobody can read again, and so cannot be moved out of them. A point
-/// may need 128 in all.
+/// Bundles that hold items which cannot be reread, and so cannot be repacked. A backup may depend
+/// on at most 128 bundles in total.
 struct Pinned {
     bundles: BTreeSet<BundleId>,
     max: usize,
@@ -253,7 +256,7 @@ impl Pinned {
         Self { bundles: BTreeSet::new(), max }
     }
 
-    /// Whether there is room for an item's.
+    /// Adds the item's bundles if they fit within the limit, and returns whether they did.
     fn admits(&mut self, item: &Item) -> bool {
         let own = || item.content.iter().filter_map(Piece::config_blob).map(|(bundle, _)| bundle);
         let more = own().filter(|bundle| !self.bundles.contains(bundle)).collect::<BTreeSet<_>>();
@@ -265,7 +268,7 @@ impl Pinned {
     }
 }
 
-/// The entry that an item was made of.
+/// Reconstructs the entry from which an item was made.
 fn entry_of(item: &Item, version: Option<Version>) -> Entry {
     Entry {
         path: item.key.path.clone(),
@@ -283,13 +286,13 @@ fn entry_of(item: &Item, version: Option<Version>) -> Entry {
     }
 }
 
-/// Whether nothing needs to be read, and nothing is gone.
+/// Returns whether nothing needs to be read and nothing was deleted.
 pub(crate) fn is_unchanged(surveys: &[Survey], previous: &Previous) -> bool {
     let mut fates = surveys.iter().flat_map(|survey| &survey.fates);
     fates.all(|fate| !matches!(fate, Fate::Read { .. })) && is_alike(surveys, previous)
 }
 
-/// Whether everything is as the last point has it, as far as one can tell without reading.
+/// Returns whether everything appears to match the previous backup, without reading it.
 pub(crate) fn is_alike(surveys: &[Survey], previous: &Previous) -> bool {
     let mut fates = surveys.iter().flat_map(|survey| &survey.fates);
     fates.all(|fate| fate.alike().is_some())
@@ -297,7 +300,7 @@ pub(crate) fn is_alike(surveys: &[Survey], previous: &Previous) -> bool {
             == previous.current.items.len()
 }
 
-/// What the key bundle holds of items that are not read again.
+/// Returns the number of key bundle bytes used by items that are not reread.
 pub(crate) fn kept_secret_bytes(surveys: &[Survey], previous: Option<&Previous>) -> u64 {
     let fates = surveys.iter().flat_map(|survey| &survey.fates);
     let kept = fates.filter(|fate| !matches!(fate, Fate::Read { .. })).filter_map(Fate::last);
@@ -306,11 +309,11 @@ pub(crate) fn kept_secret_bytes(surveys: &[Survey], previous: Option<&Previous>)
     pieces.filter(is_secret).map(Piece::plain_len).sum()
 }
 
-/// Items that a delta against the base would probably list.
+/// Estimates the number of items in a delta against the base manifest.
 pub(crate) fn delta_items(surveys: &[Survey], previous: &Previous) -> u64 {
     let items = &previous.current.items;
     let already: BTreeSet<(&str, &[u8])> = previous.base.drift.keys().map(names).collect();
-    // Which items of the last point are still at their paths, whatever they are.
+    // Track which paths of the previous backup still exist, changed or not.
     let mut stays = vec![false; items.len()];
     let mut fresh = 0_u64;
     for survey in surveys {
@@ -339,8 +342,9 @@ fn names(key: &ItemKey) -> (&str, &[u8]) {
     (&key.source, &key.path)
 }
 
-/// How much of each config bundle will probably be needed: by items that did not change, and by those of several
-/// pieces, of which most stay when they do. Where they did not, the next full manifest sees it.
+/// Estimates the live bytes of each config bundle. Counts unchanged items, and changed multi-piece
+/// items because most of their pieces usually stay. The next full manifest corrects a wrong
+/// estimate.
 pub(crate) fn usages(
     surveys: &[Survey],
     items: &[Item],
@@ -352,7 +356,7 @@ pub(crate) fn usages(
     let last = |fate: &Fate| fate.last().map(|item| item as usize).filter(has_pieces);
     for item in fates.filter_map(|fate| fate.alike().or_else(|| last(fate))) {
         for (bundle, blob) in items[item].content.iter().filter_map(Piece::config_blob) {
-            // A record that several items share is there once.
+            // Count a record that several items share only once.
             live.entry(bundle).or_default().insert(blob.offset, blob.record_len());
         }
     }
@@ -366,8 +370,8 @@ pub(crate) fn usages(
         .collect()
 }
 
-/// What the new point changes, from what was read and what was not. What vanished meanwhile is left out; what is
-/// there and could not be read is as the last point has it.
+/// Computes the new backup's changes from the read results. Entries that vanished in the meantime
+/// are omitted, and unreadable ones keep their previous content.
 pub(crate) fn assemble(
     surveys: &[Survey],
     output: &mut SealOutput,
@@ -387,13 +391,13 @@ pub(crate) fn assemble(
     assembly.finish()
 }
 
-/// Goes along the last point's list, and notes what is otherwise in the new one.
+/// Walks the previous item list and records how the new one differs.
 struct Assembly<'a> {
     previous: Option<&'a Previous>,
     pinned: Pinned,
-    /// Where the last list goes on.
+    /// Cursor into the previous item list.
     at: u32,
-    /// Items of it that are not quite as they were.
+    /// Carried-over items that needed a modification.
     carried: Vec<Item>,
     changes: Changes,
 }
@@ -403,7 +407,7 @@ impl Assembly<'_> {
         let last = items_of(self.previous);
         let is_known = self.previous.is_some_and(|previous| !previous.is_absent);
         let broken = broken(survey, &harvest.missed);
-        // A part of what belongs together is of no use.
+        // A partial atomic group is useless.
         let whole = broken.iter().filter(|bond| is_known && has_all(survey, **bond));
         let whole: HashSet<Bond> = whole.copied().collect();
         let paths = |is_meant: fn(Trouble) -> bool| -> HashSet<&[u8]> {
@@ -444,7 +448,7 @@ impl Assembly<'_> {
                         && (bond.is_some() || unreadable.contains(&item.key.path[..]))
                         && (self.pinned.admits(item) || bond.is_some())
                     {
-                        // It is to be read again.
+                        // Clear the version so that the next run rereads it.
                         self.carry(at, None);
                     }
                 }
@@ -459,7 +463,7 @@ impl Assembly<'_> {
         self.previous.and_then(|previous| previous.hints[at as usize])
     }
 
-    /// The new point has this item, too.
+    /// Keeps a previous item in the new backup.
     fn stay(&mut self, at: u32, hint: Option<Version>) {
         self.changes.gone.extend(self.at..at);
         self.at = at + 1;
@@ -468,8 +472,8 @@ impl Assembly<'_> {
         }
     }
 
-    /// The same, beside others that may have changed: a link between them would give one the content of the
-    /// other.
+    /// Keeps a previous item whose neighbors may have changed. Drops its hard link, which would
+    /// otherwise give it another item's content.
     fn carry(&mut self, at: u32, hint: Option<Version>) {
         let item = &items_of(self.previous)[at as usize];
         match item.hard_link {
@@ -486,20 +490,21 @@ impl Assembly<'_> {
     }
 }
 
-/// The bonds of which something was listed and could not be read. `missed`: the numbers of such entries.
+/// Returns the atomic groups with an entry that was listed but could not be read. `missed` holds
+/// the numbers of those entries.
 fn broken(survey: &Survey, missed: &[u32]) -> HashSet<Bond> {
     let reads = survey.fates.iter().filter(|fate| matches!(fate, Fate::Read { .. }));
     let missed = reads.zip(harvest::places(missed)).filter(|(_, place)| place.is_none());
     missed.filter_map(|(fate, _)| fate.bond()).collect()
 }
 
-/// Whether the last point has all that belongs together.
+/// Returns whether the previous backup has every member of the atomic group.
 fn has_all(survey: &Survey, bond: Bond) -> bool {
     let mut fates = survey.fates.iter().filter(|fate| fate.bond() == Some(bond));
     fates.all(|fate| fate.last().is_some())
 }
 
-/// Whether an entry has the kind, size and attributes that the item had.
+/// Returns whether an entry has the same kind, size and attributes as the item.
 fn looks_like(item: &Item, entry: &Entry) -> bool {
     let has_content = !matches!(entry.kind, ItemKind::Directory | ItemKind::Symlink);
     let Attributes { mode, uid, gid, modified } = entry.attributes;
@@ -508,7 +513,8 @@ fn looks_like(item: &Item, entry: &Entry) -> bool {
         && (item.mode, item.uid, item.gid, item.modified) == (mode, uid, gid, modified)
 }
 
-/// Whether an item's content is where the config now wants it: key bundle or config bundle.
+/// Returns whether an item's content is in the bundle type (key or config) that the config now
+/// requires.
 fn keeps_its_place(item: &Item, secret: bool) -> bool {
     item.content.iter().all(|piece| match piece {
         Piece::Blob { location, .. } => (*location == Location::Key) == secret,

@@ -81,7 +81,7 @@ fn survey(source: &str, entries: Vec<Entry>, previous: Option<&Previous>) -> Sur
     survey
 }
 
-/// The items that are not read again.
+/// Returns the previous item index of each entry that is not reread.
 fn kept(survey: &Survey) -> Vec<Option<u32>> {
     let kept = survey.fates.iter().map(|fate| match fate {
         Fate::Same { item, .. } | Fate::Carried { item } => Some(*item),
@@ -110,7 +110,7 @@ fn survey_reuses_only_what_stood_still() {
     assert_eq!(moved(|e| e.version = Some(Version::new([5; Version::BYTES]))), None);
     assert_eq!(moved(|e| e.version = None), None);
     assert_eq!(moved(|e| e.kind = ItemKind::Symlink), None);
-    // The patterns for keys changed: its content has to move into the key bundle.
+    // The key patterns changed, so the content must move into the key bundle.
     assert_eq!(moved(|e| e.place = Place::KeyBundle), None);
 }
 
@@ -121,7 +121,7 @@ fn survey_without_hints_still_knows_what_is_likely() {
     let both = survey("directory", vec![entry("a"), entry("b")], Some(&forgot));
     assert_eq!(kept(&both), [None, None]);
     assert_eq!(both.entries.len(), 2);
-    // Nothing but `b`, which the base lacks, would be in a delta.
+    // A delta would contain only `b`, which the base lacks.
     assert_eq!(delta_items(&[both], &forgot), 1);
     let one = survey("directory", vec![entry("a")], Some(&forgot));
     let sizes = BTreeMap::from([(A, 1000), (B, 500)]);
@@ -139,7 +139,7 @@ fn survey_counts_each_item_of_a_delta_once() {
     let entries = |paths: &[&str]| {
         vec![survey("directory", paths.iter().map(|p| entry(p)).collect(), Some(&known))]
     };
-    // Changed b, gone c and new d are in it already.
+    // The delta already has the changed `b`, the deleted `c` and the new `d`.
     assert_eq!(delta_items(&entries(&["a", "b", "d"]), &known), 3);
     assert_eq!(delta_items(&entries(&["a", "b", "d", "e"]), &known), 4);
     assert_eq!(delta_items(&entries(&["b", "d"]), &known), 4);
@@ -178,24 +178,24 @@ fn backup_keeps_what_nobody_can_ask_for() {
     let known = previous(vec![], items);
     let listed = vec![entry("a"), entry("b/d"), entry("e")];
     let mut survey = survey("directory", listed, Some(&known));
-    // What is left out by now goes.
+    // Items that are now excluded are dropped.
     let chooses = |path: &[u8]| path != b"b" && path != b"b/x";
     survey.carry_over(&unknown(), chooses, Some(&known));
-    // `bc` was listed where it was, and is gone.
+    // `bc` is outside the unknown paths and was not listed, so it was deleted.
     assert_eq!(kept(&survey), [Some(0), Some(1), Some(2), Some(3), Some(6)]);
     survey.read_again(&known, &BTreeSet::from([A]));
     assert_eq!(kept(&survey), [None, Some(1), Some(2), None, None]);
     survey.read_all(&known);
     assert_eq!(kept(&survey), [None, Some(1), Some(2), None, None]);
 
-    // What is there and cannot be read is as it was; what is gone is not.
+    // An unreadable item is kept, and a deleted one is not.
     let trouble = (Trouble::UNREADABLE, b"b/d".to_vec());
     let mut output = sealed(harvest(&mut survey, |_| false), vec![trouble]);
     let changes = assemble(&[survey], &mut output, Some(&known));
     let (items, hints) = list(changes, Some(&known));
     let found: Vec<&[u8]> = items.iter().map(|item| &item.key.path[..]).collect();
     assert_eq!(found, [&b"b"[..], b"b/c", b"b/d"]);
-    // A link to something that may have changed since would bring its content.
+    // A hard link to an item that may have changed would take on that item's content.
     assert_eq!(items[1].hard_link, None);
     assert_eq!(hints, [Some(HINT), None, None]);
 }
@@ -211,7 +211,7 @@ fn backup_keeps_no_more_bundles_for_what_cannot_be_read_than_a_point_may_need() 
     assert_eq!(survey.fates.len(), 48);
 }
 
-/// Reads some of a survey's entries, which are empty by now.
+/// Simulates reading some of a survey's entries, all of which are now empty.
 fn harvest(survey: &mut Survey, is_read: impl Fn(&Entry) -> bool) -> Harvest {
     let mut harvest = Harvest::default();
     for entry in survey.take_entries() {
@@ -228,7 +228,7 @@ fn harvest(survey: &mut Survey, is_read: impl Fn(&Entry) -> bool) -> Harvest {
     harvest.settle(|_, _| None).unwrap()
 }
 
-/// The new point's items, and what they are compared with next time.
+/// Returns the new backup's items and their cached versions.
 fn list(changes: Changes, last: Option<&Previous>) -> (Vec<Item>, Vec<Option<Version>>) {
     let mut list = last.map(|last| (last.current.items.clone(), last.hints.clone()));
     let (items, hints) = list.get_or_insert_default();
@@ -236,7 +236,7 @@ fn list(changes: Changes, last: Option<&Previous>) -> (Vec<Item>, Vec<Option<Ver
     list.unwrap()
 }
 
-/// What one source's reading gave.
+/// Builds the read result for one source.
 fn sealed(harvest: Harvest, troubles: Troubles) -> SealOutput {
     SealOutput {
         bundle: None,
@@ -255,14 +255,14 @@ fn backup_holds_what_belongs_together_as_it_was_read_at_one_time_or_not_at_all()
         version: Some(Version::new([version; 16])),
         ..entry(path)
     };
-    // The keys are as they were, and the state is new.
+    // The keys are unchanged and the state is new.
     let entries = || vec![entry("a"), bonded("keys", 4), bonded("state", 5)];
     let old = previous(vec![], vec![item("a", A, 1), item("keys", A, 2), item("state", A, 3)]);
     let less = previous(vec![], vec![item("a", A, 1), item("keys", A, 2)]);
     for (last, is_read, expected) in [
         (Some(&old), true, &[("a", 10), ("keys", 10), ("state", 0)][..]),
         (Some(&old), false, &[("a", 10), ("keys", 10), ("state", 10)]),
-        // Its keys alone are of no use, and would look like a backup.
+        // The keys alone are useless, and would look like a valid backup.
         (Some(&less), false, &[("a", 10)]),
         (None, false, &[]),
     ] {
@@ -297,7 +297,8 @@ fn backup_has_no_second_list_of_what_was_read_and_is_as_it_was() {
     let changes = assemble(&[touched], &mut sealed(read, vec![]), Some(&known));
     assert_eq!(changes, Changes { hints: vec![(1, moved)], ..Changes::default() });
 
-    // What nobody could be sure of is to be read again, and is the same all the same.
+    // An item that changed while being read is marked for rereading, but is not recorded as a
+    // change.
     let mut touched = survey("directory", entries(), Some(&known));
     let read = harvest(&mut touched, |_| true);
     let trouble = (Trouble::CHANGED_WHILE_READ, b"b".to_vec());

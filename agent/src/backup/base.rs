@@ -1,5 +1,5 @@
-//! The full manifest that deltas are against. Most of its items are as the newest point has them, and that has
-//! them already: only the others are here. Pure.
+//! Tracks the full manifest on which deltas are based. Only the items that differ from the newest
+//! backup are stored, because that backup already holds the rest. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -8,25 +8,28 @@ use proto_types::{BundleId, DekId, Sequence};
 
 use super::changes::Changes;
 
-/// A full manifest, as seen from a newer point.
+/// A full manifest, represented relative to a newer backup.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) struct Base {
     pub(crate) id: BundleId,
     pub(crate) sequence: Sequence,
-    /// How many items it has.
+    /// Number of items.
     pub(crate) items: u64,
-    /// The DEKs that its file and its items' blobs are sealed under, which every point on it needs.
+    /// The data keys that encrypt the manifest and its items' blobs. Every backup based on it needs
+    /// them.
     pub(crate) deks: BTreeSet<DekId>,
-    /// The config bundles that its items are in.
+    /// The config bundles that hold its items.
     pub(crate) bundles: BTreeSet<BundleId>,
-    /// What it has where the newer point has another item, or none; `None`: nothing.
+    /// The base's item for each key at which the newer backup differs. `None` means that the base
+    /// has no such item.
     pub(crate) drift: BTreeMap<ItemKey, Option<Item>>,
     /// Its source metadata, which a delta repeats only where it changed.
     pub(crate) metadata: SourceMetadata,
 }
 
 impl Base {
-    /// Of a full manifest's items, seen from its own point. `dek`: of its file.
+    /// Creates a base from a full manifest's items, relative to its own backup. `dek` is the data
+    /// key of the manifest file.
     pub(crate) fn of<'a>(
         id: BundleId,
         sequence: Sequence,
@@ -46,7 +49,8 @@ impl Base {
         base
     }
 
-    /// Seen from the point that a delta leads to. `items`: its own.
+    /// Returns the base relative to the backup that `delta` produces. `items` are the base's own
+    /// items.
     pub(crate) fn before(self, delta: &Manifest, items: &[Item]) -> Self {
         let removed: &[ItemKey] = match &delta.form {
             Form::Full => &[],
@@ -60,7 +64,7 @@ impl Base {
         Self { drift: keys.map(|key| (key.clone(), own(key))).collect(), ..self }
     }
 
-    /// Seen from the point after the last one, whose items are `last`.
+    /// Returns the base relative to the next backup, which applies `changes` to the items `last`.
     pub(crate) fn after(&self, last: &[Item], changes: &Changes) -> Self {
         let mut base = self.clone();
         let mut gone = changes.gone.iter().map(|place| &last[*place as usize]).peekable();
@@ -74,7 +78,7 @@ impl Base {
         base
     }
 
-    /// Notes what the last point had somewhere, and what the new one has there.
+    /// Records that the previous backup's `old` item becomes `new`.
     fn note(&mut self, old: Option<&Item>, new: Option<&Item>) {
         let Some(key) = old.or(new).map(|item| &item.key) else { return };
         match self.drift.get(key) {
@@ -82,14 +86,15 @@ impl Base {
                 self.drift.remove(key);
             }
             Some(_) => {}
-            // Where nothing is noted, it has what the last point had.
+            // Without a drift entry, the base has the same item as the previous backup.
             None => {
                 self.drift.insert(key.clone(), old.cloned());
             }
         }
     }
 
-    /// The delta of the point from which it is seen. `point`: that one's manifest without items.
+    /// Builds the delta manifest of the newer backup. `point` is that backup's manifest without
+    /// items.
     pub(crate) fn delta(
         &self,
         point: &Manifest,
@@ -98,7 +103,7 @@ impl Base {
     ) -> Result<Manifest, ManifestError> {
         let own = self.drift.values().flatten().cloned().collect();
         let new = self.drift.keys().filter_map(|key| changes.find(last, key)).cloned().collect();
-        // Both have all others, which are in no delta.
+        // All other items are identical in both, so they cannot appear in the delta.
         let with = |items| Manifest { items, ..point.clone() };
         let base = Manifest { metadata: self.metadata.clone(), ..with(own) };
         bundle::delta(self.id, &base, &with(new))

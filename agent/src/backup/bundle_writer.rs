@@ -1,5 +1,5 @@
-//! The file of a config bundle, written by a thread of its own while others read and seal: hashing and
-//! writing it take as long as either.
+//! Writes a config bundle file on a dedicated thread while other threads read and encrypt. Hashing
+//! and writing take as long as either of those steps.
 
 use std::path::PathBuf;
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
@@ -10,42 +10,44 @@ use bundle::{BlobRef, ConfigSealer, SealedBlob, SealedBundle};
 use super::BackupError;
 use super::seal::SealInput;
 
-/// Where it writes.
+/// The buffered output file.
 type Buffer = std::io::BufWriter<std::fs::File>;
 
 const BUFFER_BYTES: usize = 1 << 20;
 
-/// The finished bundle with its file, if anything was written, and where its blobs are, in their order.
+/// The finished bundle and its path, if anything was written, and the position of each blob in
+/// order.
 pub(super) type Written = (Option<(SealedBundle, PathBuf)>, Vec<Record>);
 
-/// Where a blob stands in the bundle. There may be very many; all are under one key.
+/// Position of a blob in the bundle. It is kept small because there can be very many, and all use
+/// the same key.
 #[derive(Clone, Copy)]
 pub(super) struct Record {
     pub(super) offset: u64,
     pub(super) sealed_len: u32,
 }
 
-/// The thread that writes.
+/// Handle to the writer thread.
 pub(super) struct BundleWriter<'scope> {
     batches: SyncSender<Vec<SealedBlob>>,
     thread: ScopedJoinHandle<'scope, Result<Written, BackupError>>,
 }
 
 impl<'scope> BundleWriter<'scope> {
-    /// Begins a bundle of about so many blobs.
+    /// Starts a bundle. `blobs` is the estimated number of blobs.
     pub(super) fn begin<'env>(
         scope: &'scope Scope<'scope, 'env>,
         input: &'env SealInput,
         blobs: usize,
     ) -> Self {
-        // None waits in between: who seals bounds what is in flight.
+        // Unbuffered, so that the encrypting side bounds the data in flight.
         let (batches, receiver) = sync_channel(0);
         let thread = scope.spawn(move || write(input, &receiver, blobs));
         Self { batches, thread }
     }
 
-    /// Hands over blobs, in the order in which they are to stand; `false` when the writer has ended, and
-    /// [`Self::finish`] says why.
+    /// Appends blobs in order. Returns `false` if the writer has stopped, in which case
+    /// [`Self::finish`] returns the error.
     pub(super) fn append(&self, batch: Vec<SealedBlob>) -> bool {
         self.batches.send(batch).is_ok()
     }
@@ -70,7 +72,7 @@ fn write(
         let BlobRef { offset, sealed_len, .. } = sealer.append(&blob)?;
         places.push(Record { offset, sealed_len });
     }
-    // Not synced: after a crash the spool is cleared, and nothing refers to it.
+    // No fsync is needed: after a crash the spool is cleared, and nothing refers to it.
     let (sealed, _file) = sealer.finish()?;
     Ok((Some((sealed, input.spool.clone())), places))
 }

@@ -1,5 +1,5 @@
-//! What differs between the last point's list of items and a new one's. There may be very many items, and of
-//! most points few differ: nothing else is here, and there is no second list. Pure.
+//! The difference between the item lists of the previous and the new backup. Lists can be very
+//! large and usually differ little, so the new list is never built separately. Performs no I/O.
 
 use bundle::{Item, ItemKey};
 use proto_types::BundleId;
@@ -8,31 +8,33 @@ use super::harvest::Harvest;
 use super::hints::{self, Name};
 use crate::sources::Version;
 
-/// From the last point's items to those of a new one. Places are in the last list.
+/// The changes from the previous backup's items to the new backup's. Indexes refer to the previous
+/// list.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub(crate) struct Changes {
-    /// Items that the last point has not, or otherwise; sorted.
+    /// Added and modified items, sorted.
     pub(crate) items: Vec<Item>,
-    /// What each of these may be compared with next time.
+    /// The version to cache for each of `items`.
     pub(crate) versions: Vec<Option<Version>>,
-    /// The places of items that the new point has not, or otherwise; sorted.
+    /// Sorted indexes of removed and modified items.
     pub(crate) gone: Vec<u32>,
-    /// The places of items that stay, and what they may be compared with from now on.
+    /// Indexes of unchanged items whose cached version changes, with the new version.
     pub(crate) hints: Vec<(u32, Option<Version>)>,
 }
 
 impl Changes {
-    /// Whether both lists are the same to the byte, so that a statement can stand for a manifest.
+    /// Returns whether both lists are byte-identical, so that an "unchanged" statement can replace
+    /// a manifest.
     pub(crate) fn is_same_list(&self) -> bool {
         self.items.is_empty() && self.gone.is_empty()
     }
 
-    /// The new point's items, in order.
+    /// Iterates over the new backup's items, in order.
     pub(crate) fn list<'a>(&'a self, last: &'a [Item]) -> List<'a> {
         List { last, at: 0, gone: &self.gone, new: &self.items }
     }
 
-    /// The new point's item of this name.
+    /// Returns the new backup's item with this key.
     pub(crate) fn find<'a>(&'a self, last: &'a [Item], key: &ItemKey) -> Option<&'a Item> {
         let of = |items: &[Item]| items.binary_search_by(|item| item.key.cmp(key)).ok();
         let stays = |place: &usize| !is_among(&self.gone, *place);
@@ -40,13 +42,13 @@ impl Changes {
         new.or_else(|| of(last).filter(stays).map(|place| &last[place]))
     }
 
-    /// Whether any new item has content in this bundle.
+    /// Returns whether any new item has content in `bundle`.
     pub(crate) fn needs(&self, bundle: BundleId) -> bool {
         let mut pieces = self.items.iter().flat_map(|item| &item.content);
         pieces.any(|piece| piece.config_blob().is_some_and(|(id, _)| id == bundle))
     }
 
-    /// How what is remembered of the last point's items changes. Of two for one name the later counts.
+    /// Returns the updates to the version cache. If a name occurs twice, the later entry wins.
     pub(crate) fn notes(&self, last: &[Item]) -> Vec<(Name, Option<Version>)> {
         let gone = self.gone.iter().map(|place| (&last[*place as usize].key, None));
         let stay = self.hints.iter().map(|(place, hint)| (&last[*place as usize].key, *hint));
@@ -56,7 +58,7 @@ impl Changes {
         notes
     }
 
-    /// Makes the new list and its hints out of the last ones.
+    /// Applies the changes in place to the previous items and their cached versions.
     pub(crate) fn apply(self, items: &mut Vec<Item>, hints: &mut Vec<Option<Version>>) {
         for (place, hint) in self.hints {
             hints[place as usize] = hint;
@@ -78,16 +80,17 @@ impl Changes {
             }
             merged.extend(new.map(|(_, version)| version));
             *hints = merged;
-            // Two sorted lists in a row: the sort merges them, and needs room for the shorter one only.
+            // The sort merges two consecutive sorted runs, and needs extra memory only for the
+            // shorter one.
             items.extend(self.items);
             items.sort_by(|a, b| a.key.cmp(&b.key));
         }
     }
 
-    /// Adds what was read of the next source.
+    /// Appends the items read from the next source.
     pub(super) fn append(&mut self, mut harvest: Harvest) {
         if self.items.is_empty() {
-            // Nothing is copied where there is one source.
+            // Avoid a copy if there is only one source.
             (self.items, self.versions) = (harvest.items, harvest.versions);
         } else {
             self.items.append(&mut harvest.items);
@@ -95,7 +98,7 @@ impl Changes {
         }
     }
 
-    /// Adds items among the others, each to be read again next time.
+    /// Inserts items in sorted order, marking them for rereading in the next run.
     pub(super) fn insert(&mut self, items: Vec<Item>) {
         if items.is_empty() {
             return;
@@ -113,13 +116,13 @@ fn is_among(places: &[u32], place: usize) -> bool {
     u32::try_from(place).is_ok_and(|place| places.binary_search(&place).is_ok())
 }
 
-/// Leaves in a list what is at these places.
+/// Retains the elements whose index satisfies `stays`.
 pub(super) fn keep<T>(list: &mut Vec<T>, stays: impl Fn(usize) -> bool) {
     let mut places = 0..;
     list.retain(|_| places.next().is_some_and(&stays));
 }
 
-/// The items of a new point, in order: those of the last one that stay, and the new ones among them.
+/// Iterates over the new backup's items by merging the retained previous items with the new ones.
 #[derive(Clone)]
 pub(crate) struct List<'a> {
     last: &'a [Item],

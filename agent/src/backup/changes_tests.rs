@@ -20,7 +20,7 @@ fn item(path: u8, mode: u32) -> Item {
     }
 }
 
-/// Every list of three names, each missing or with one of two modes.
+/// Returns every list of three names, each absent or with one of two modes.
 fn lists() -> impl Iterator<Item = Vec<Item>> + Clone {
     (0..27_u32).map(|number| {
         let modes = [number % 3, number / 3 % 3, number / 9];

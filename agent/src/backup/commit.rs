@@ -1,5 +1,5 @@
-//! The last steps of a backup: lease, uploads, commit, and what is remembered once the fleet has
-//! acknowledged it. Nothing is remembered before.
+//! The final steps of a backup: upload lease, uploads and commit. Local state is updated only after
+//! the coordinators acknowledge the commit.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -28,12 +28,14 @@ use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::sources::Version;
 use crate::upload::{Lease, Limiter, UploadFile, Uploader};
 
-/// What an agent that died leaves pinned for so long; a live one renews its lease.
+/// Lease duration, which is how long the uploads of a crashed agent stay pinned. A running agent
+/// renews its lease.
 const LEASE_MILLIS: u64 = 10 * 60 * 1000;
 
 impl Run<'_> {
-    /// Sends what is new and commits it. A config bundle is most of it, and goes ahead while the small
-    /// files are made; little of it comes in the commit itself.
+    /// Uploads the new bundles and commits them. The config bundle holds most of the data, so its
+    /// upload starts while the small files are built. A small backup is sent inline in the commit
+    /// request.
     pub(super) async fn upload_and_commit(
         &self,
         config: Option<UploadFile>,
@@ -66,7 +68,7 @@ impl Run<'_> {
         self.upload_then_commit(Vec::new(), std::future::ready(Ok(made)), previous, limit).await
     }
 
-    /// Sends `ahead`, and what is made meanwhile as soon as it is there.
+    /// Uploads `ahead` immediately and the remaining files as soon as they are built, then commits.
     async fn upload_then_commit(
         &self,
         ahead: Vec<UploadFile>,
@@ -127,11 +129,11 @@ impl Run<'_> {
             })
             .await?;
         let lease = Lease { id: response.lease_id, log_index: response.log_index };
-        // Two renewals may fail before the lease is over.
+        // The lease survives two failed renewals.
         Ok((lease, Duration::from_millis(response.ttl_ms / 3)))
     }
 
-    /// Renews the lease until this is dropped; returns when the fleet says that it is over.
+    /// Renews the lease until the future is dropped. Returns only on a non-retryable error.
     async fn keep_lease(&self, lease: &Lease, renew_every: Duration) -> BackupError {
         loop {
             tokio::time::sleep(renew_every).await;
@@ -149,7 +151,7 @@ impl Run<'_> {
                 .await;
             match renewed {
                 Ok(_) => {}
-                // Whether it matters shows when the next one is due, or at the commit.
+                // The next renewal or the commit reveals whether the lease was lost.
                 Err(error) if error.is_retryable() => {
                     tracing::warn!(%error, "cannot renew the upload lease");
                 }
@@ -168,7 +170,7 @@ impl Run<'_> {
         self.commit_content(lease.id.clone(), made, previous, changed).await
     }
 
-    /// All in one call: the bundles come in the commit.
+    /// Commits with the bundles inline, in a single call.
     async fn commit_carried(
         &self,
         made: &Made,
@@ -281,7 +283,8 @@ impl Run<'_> {
         Ok(point)
     }
 
-    /// Gives up the lease, so that what was uploaded can go. It ends by itself otherwise.
+    /// Releases the lease so that the uploaded bundles can be garbage-collected. Otherwise the
+    /// lease expires.
     async fn end_lease(&self, lease: &Lease) {
         let request = v1::EndUploadRequest {
             write_id: Some(self.engine.client.next_write_id()),
@@ -301,7 +304,8 @@ impl Run<'_> {
         }
     }
 
-    /// Takes over a point that says that nothing changed. `changes`: of stamps, which are worth remembering.
+    /// Updates local state after an unchanged backup is acknowledged. `changes` has only new
+    /// versions, which are still worth caching.
     pub(super) fn acknowledge_unchanged(
         &self,
         previous: Option<Previous>,
@@ -331,7 +335,7 @@ impl Run<'_> {
         })
     }
 
-    /// Takes over an acknowledged point.
+    /// Updates local state after a backup is acknowledged.
     pub(super) fn acknowledge(
         &self,
         made: Made,
@@ -386,7 +390,8 @@ impl Run<'_> {
         }
     }
 
-    /// Writes what changed of the hints, with the manifest they now belong to.
+    /// Returns a closure that writes the version cache updates and the ID of the manifest to which
+    /// they now belong.
     fn remember(
         &self,
         since: Option<BundleId>,
@@ -402,7 +407,7 @@ impl Run<'_> {
     }
 }
 
-/// How much of a backup's files is on its way.
+/// Tracks the upload progress across a backup's files.
 struct Sent<'a> {
     progress: &'a dyn Progress,
     bytes: AtomicU64,
@@ -414,7 +419,8 @@ impl<'a> Sent<'a> {
         Self { progress, bytes: AtomicU64::new(0), bytes_total: AtomicU64::new(0) }
     }
 
-    /// One file has got from `before` to `now`, which is less where it is sent from further back.
+    /// Records that a file's offset moved from `before` to `now`. It moves backward if the upload
+    /// resumes from an earlier offset.
     fn moved(&self, before: u64, now: u64) {
         let relaxed = Ordering::Relaxed;
         let change = now.wrapping_sub(before);
@@ -426,7 +432,8 @@ impl<'a> Sent<'a> {
     }
 }
 
-/// Sends files at once, of which a backup has four: config, key, wraps and manifest.
+/// Uploads files concurrently. A backup has up to four: config bundle, key bundle, wrapped keys and
+/// manifest.
 async fn upload(
     uploader: &Uploader,
     files: impl Iterator<Item = &UploadFile> + Clone,
@@ -443,7 +450,8 @@ async fn upload(
     Ok(())
 }
 
-/// Moves files out of the spool into the home, which has no others but these afterwards.
+/// Moves the `kept` bundles from the spool into the local cache, and deletes all other cached
+/// bundles.
 fn keep_files(
     home: &Home,
     sent: &[(PathBuf, BundleId)],
@@ -461,7 +469,8 @@ fn keep_files(
     Ok(())
 }
 
-/// What a point brings and no longer needs. `carried`: the files of `added`, or none of them.
+/// Lists the bundles that a backup adds and drops. `carried` has the contents of all added bundles,
+/// or is empty.
 fn changed(
     made: &Made,
     parent_needs: Option<&BTreeSet<BundleId>>,

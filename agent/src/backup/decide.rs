@@ -1,54 +1,54 @@
-//! Whether a new point is owed, which form its manifest takes, and which bundles a full one sweeps
-//! together. Pure: what is known in, decision out.
+//! Pure decision functions: whether a new backup is needed, whether its manifest is full or a
+//! delta, and which bundles a full manifest repacks.
 
 use std::collections::BTreeSet;
 
 use bundle::{Proof, ProofState};
 use proto_types::BundleId;
 
-/// A full manifest is due when a quarter of its items changed since.
+/// A full manifest is due when a quarter of the base's items have changed.
 const CHANGED_SHARE: u64 = 4;
-/// Or after so many points.
+/// A full manifest is due after this many backups.
 const POINTS_MAX: u64 = 64;
-/// Or when the point would need more config bundles than this. A commit names every bundle that
-/// a full manifest drops, and must stay under 4 KiB: 48 ids are 1.5 KiB.
+/// A full manifest is due when a backup would need more config bundles than this. A commit lists
+/// every bundle that a full manifest drops and must stay under 4 KiB; 48 IDs take 1.5 KiB.
 const BUNDLES_MAX: usize = 48;
-/// So many config bundles are left after a full manifest, at most, so that deltas have room.
+/// Maximum number of config bundles after a full manifest, which leaves headroom for deltas.
 const BUNDLES_KEPT_MAX: usize = 16;
 
-/// What a decision is made from.
+/// Inputs for choosing between a full manifest and a delta.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Shape {
-    /// Items of the full manifest that a delta would be against.
+    /// Number of items in the base manifest.
     pub(crate) base_items: u64,
-    /// Items that a delta would list, removed ones included.
+    /// Number of items that a delta would list, including removals.
     pub(crate) delta_items: u64,
-    /// Points since the base, this one included.
+    /// Number of backups since the base, including this one.
     pub(crate) points_since_base: u64,
-    /// Config bundles that the point would need, a new one included.
+    /// Number of config bundles that the backup would need, including a new one.
     pub(crate) bundles: usize,
-    /// Whether something differs from the last point for sure. What has to be read to know it may well be the same,
-    /// and then no point is owed at all.
+    /// Whether something has definitely changed. Items that must be read to find out may be
+    /// unchanged, in which case no new backup is needed.
     pub(crate) is_changed: bool,
 }
 
-/// Why a full manifest is written.
+/// The reason for writing a full manifest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum FullReason {
-    /// There is none yet.
+    /// There is no full manifest yet.
     First,
-    /// Somebody asked for it.
+    /// A full manifest was requested.
     Asked,
     /// A quarter of the items changed.
     Changed,
-    /// It was long ago.
+    /// Too many backups were made since the last full manifest.
     Old,
     /// Too many bundles are needed.
     Bundles,
 }
 
 impl FullReason {
-    /// For logs.
+    /// Returns a description for logs.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::First => "first backup",
@@ -60,7 +60,7 @@ impl FullReason {
     }
 }
 
-/// Full, and why, or a delta.
+/// Returns the reason for a full manifest, or `None` for a delta.
 pub(crate) fn form(base: Option<Shape>, asked: bool) -> Option<FullReason> {
     let Some(shape) = base else { return Some(FullReason::First) };
     if asked {
@@ -78,24 +78,24 @@ pub(crate) fn form(base: Option<Shape>, asked: bool) -> Option<FullReason> {
     }
 }
 
-/// A config bundle that the point before needs.
+/// Usage of a config bundle that the previous backup needs.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Usage {
     pub(crate) bundle: BundleId,
-    /// Bytes of records that will probably be needed still.
+    /// Estimated bytes of records that are still needed.
     pub(crate) live: u64,
-    /// Length of the file.
+    /// File size in bytes.
     pub(crate) total: u64,
 }
 
-/// The bundles whose items a full manifest reads and seals anew: those less than half live, and
-/// the least live of the others until few enough remain.
+/// Selects the bundles whose items a full manifest rereads and re-encrypts: those that are less
+/// than half live, then those with the fewest live bytes until few enough remain.
 pub(crate) fn repack(usages: &[Usage]) -> BTreeSet<BundleId> {
     let half_dead = |usage: &&Usage| usage.live.saturating_mul(2) < usage.total;
     let mut gone: BTreeSet<BundleId> =
         usages.iter().filter(half_dead).map(|usage| usage.bundle).collect();
     let mut kept: Vec<&Usage> = usages.iter().filter(|usage| !half_dead(usage)).collect();
-    // One place is for the bundle that takes in what is sealed anew.
+    // Reserve one slot for the bundle that receives the repacked items.
     let room = BUNDLES_KEPT_MAX - 1;
     if kept.len() > room {
         kept.sort_by_key(|usage| (usage.live, usage.bundle));
@@ -104,7 +104,7 @@ pub(crate) fn repack(usages: &[Usage]) -> BTreeSet<BundleId> {
     gone
 }
 
-/// Whether some source is new to the newest point, or was out of reach when that was made.
+/// Returns whether any source is missing from the newest backup or failed in it.
 pub(crate) fn lacks_a_source<'a>(
     mut sources: impl Iterator<Item = &'a str>,
     proofs: &[Proof],

@@ -1,6 +1,8 @@
-//! Sources that are suddenly empty, or of which most is gone: an unmounted volume looks like that, and so does
-//! a cluster that somebody emptied. The point is made all the same. A finding names the last full one, and that
-//! is held, until the content is back or a person clears the finding.
+//! Detects sources that suddenly lose all or most of their content, as when a volume is unmounted
+//! or a cluster is wiped.
+//!
+//! The backup is still made. A finding names the last backup that had the content, and that backup
+//! is held until the content returns or a user clears the finding.
 
 pub(super) mod census;
 mod losses;
@@ -26,31 +28,32 @@ use losses::Held;
 const FILE: &str = "emptied.json";
 const VERSION: u32 = 1;
 const HOUR_MILLIS: u64 = 3_600_000;
-/// So long a point is held at a time: an agent may hold none for more than eight days.
+/// Duration of each hold. An agent cannot place a hold longer than eight days.
 const HOLD_MILLIS: u64 = 7 * 24 * HOUR_MILLIS;
-/// It is held anew when less than this is left.
+/// A hold is renewed when less than this time remains.
 pub(super) const HOLD_LEFT_MILLIS: u64 = 6 * 24 * HOUR_MILLIS;
-/// Backups of changes follow each other within seconds: the fleet is not asked with each what stands.
+/// Minimum interval between queries for open findings, because change-triggered backups can run
+/// seconds apart.
 pub(super) const ASK_MILLIS: u64 = 10 * 60_000;
-/// A finding names so many points.
+/// Maximum number of backups named in a finding's message.
 const POINTS_MAX: usize = 8;
 /// The coordinators hold at most this many backups per finding.
 pub(super) const HELD_MAX: usize = 64;
 
-/// Something that was emptied.
+/// A detected loss of content in a source.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 struct Loss {
     source: String,
     part: Part,
-    /// The last full point.
+    /// Sequence number of the last backup that had the content.
     point: u64,
     held: u64,
     left: u64,
-    /// Whether the fleet has the finding.
+    /// Whether the finding has been reported to the coordinators.
     told: bool,
-    /// Until when the point is held.
+    /// When the hold on the backup expires.
     until_ms: u64,
-    /// What it had, where that was little and none of it is left.
+    /// The lost paths, if the source was small and none of its content remains.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     gone: Vec<Vec<u8>>,
 }
@@ -68,7 +71,7 @@ impl Loss {
         }
     }
 
-    /// Whether it is so still, in a point that holds so much of the part.
+    /// Returns whether the loss persists in a backup that has `left` of this part.
     fn stands(&self, left: u64, census: &Census, manifest: &Manifest) -> bool {
         let is_back = |path: &Vec<u8>| census::has(manifest, &self.source, path);
         match self.part {
@@ -85,50 +88,54 @@ impl Loss {
         }
     }
 
-    /// Kind and subject of its finding, which it may share.
+    /// Returns the kind and subject of the finding. Several losses can share one finding.
     fn key(&self) -> (String, String) {
         (self.kind().name.to_owned(), self.source.clone())
     }
 }
 
-/// What is remembered while the agent does not run.
+/// State that is persisted across agent restarts.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 struct Notes {
     version: u32,
     losses: Vec<Loss>,
-    /// Findings that are over, and the fleet does not know it.
+    /// Resolved findings that have not been cleared on the coordinators yet.
     over: BTreeSet<(String, String)>,
-    /// About how many items the newest point had of each source and of its keys: an agent that ended between a
-    /// commit and these notes left one that nobody looked at.
+    /// Approximate item and key counts of each source in the newest backup. An agent that exits
+    /// between a commit and saving this state leaves a backup that still has to be compared.
     newest: Vec<(String, Part, u64)>,
-    /// Which cluster each source was, if it is one.
+    /// Cluster identity of each source that is a cluster.
     #[serde(default, skip_serializing_if = "BTreeMap::is_empty")]
     clusters: BTreeMap<String, Vec<u8>>,
-    /// Of which keys that is: others have other names for the same cluster.
+    /// The key lineage of those identities. The same cluster has a different identity in another
+    /// lineage.
     #[serde(default)]
     lineage: u32,
 }
 
-/// Looks at each new point.
+/// Checks each new backup for emptied sources.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     path: PathBuf,
     kinds: Kinds,
     seen: BTreeMap<(String, Part), Vec<Held>>,
     census: Census,
-    /// The manifest that was looked at last.
+    /// The most recently checked manifest.
     manifest: Option<BundleId>,
     notes: Notes,
     written: Notes,
     asked_millis: Option<u64>,
-    /// Whether the coordinators hold the backups that open findings name, so that no timed hold is needed.
+    /// Whether the coordinators hold the backups named by open findings, which makes timed holds
+    /// unnecessary.
     coordinators_hold: bool,
-    /// For sources in a mass deletion: the backup and item count from before it began.
+    /// For each source in a mass deletion, the backup and item count from before the deletion
+    /// began.
     before_deletions: BTreeMap<String, (u64, u64)>,
 }
 
 impl Watch {
-    /// With what an agent before this one noted. Notes that cannot be read cost the comparison with the point before.
+    /// Loads the persisted state. If it is unreadable, only the comparison with the previous backup
+    /// is lost.
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
         let path = crate::notes::place(directory, FILE, VERSION);
         let read = std::fs::read(&path).ok();
@@ -136,7 +143,7 @@ impl Watch {
         let notes = notes.filter(|notes| notes.version == VERSION).unwrap_or_default();
         let notes = Notes { version: VERSION, ..notes };
         let mut seen = BTreeMap::new();
-        // Agents that counted no bytes said nothing of sources that are empty from the first.
+        // Older agents that did not count bytes also did not report sources that were always empty.
         let is_told =
             |of: &str| notes.newest.iter().any(|(s, part, _)| s == of && *part == Part::Bytes);
         for (source, part, items) in notes.newest.clone() {
@@ -156,24 +163,26 @@ impl Watch {
         }
     }
 
-    /// Whether no agent has recorded a backup in this state directory.
+    /// Returns whether no agent has recorded a backup in this state directory.
     pub(super) fn is_new(&self) -> bool {
         self.manifest.is_none() && self.notes.newest.is_empty()
     }
 
-    /// Gives a reinstalled agent the backup before the newest, whose losses its predecessor may not have reported.
+    /// Seeds a reinstalled agent with the second-newest backup, because its predecessor may not
+    /// have reported the losses since then.
     pub(super) fn recall(&mut self, head: &Head, manifest: &Manifest, now: u64) {
         if self.is_new() {
             self.look(head.sequence, head.manifest, manifest, now);
         }
     }
 
-    /// Whether a backup needs protection that the coordinators do not know about yet.
+    /// Returns whether a backup needs protection that the coordinators do not know about yet.
     pub(super) fn has_unreported_loss(&self) -> bool {
         self.notes.losses.iter().any(|loss| !loss.told && loss.held > 0)
     }
 
-    /// Begins to know clusters anew where the keys are others than before. A finding that stands is for a person to end.
+    /// Forgets the cluster identities if the key lineage has changed. An open finding stays until a
+    /// user clears it.
     fn know_by(&mut self, lineage: u32) {
         if self.notes.lineage != lineage {
             self.notes.lineage = lineage;
@@ -181,18 +190,18 @@ impl Watch {
         }
     }
 
-    /// Compares a point with those before it.
+    /// Compares a backup with the preceding ones.
     pub(super) fn look(&mut self, point: Sequence, id: BundleId, manifest: &Manifest, now: u64) {
         let point = point.get();
         if self.manifest == Some(id) {
-            // The same again: the newest that has it is this one.
+            // Same manifest, so this is now the newest backup with that content.
             for held in self.seen.values_mut().filter_map(|seen| seen.last_mut()) {
                 (held.point, held.at_millis) = (point, now);
             }
             return;
         }
         if self.manifest.is_none() {
-            // What was noted is of the one before.
+            // The persisted counts describe the preceding backup.
             let noted = self.seen.values_mut().flatten();
             noted.for_each(|held| held.point = point.saturating_sub(1));
         }
@@ -201,12 +210,12 @@ impl Watch {
         let mut lost: Vec<&(String, Part)> = Vec::new();
         for (key, items) in &census.counts {
             let (source, part) = key;
-            // What is out of reach lost nothing.
+            // An unreachable source has not lost anything.
             if census.failed.contains(source) {
                 continue;
             }
             if *part == Part::Whole && *items == 0 && !self.seen.contains_key(key) {
-                // Nobody knows yet whether it is empty.
+                // The source was read only partially, so it may not be empty.
                 if census.partial.contains(source) {
                     continue;
                 }
@@ -229,7 +238,8 @@ impl Watch {
                 Part::Bytes => !gone.is_empty() && losses::is_loss_of_bytes(most, *items),
                 Part::Dropped | Part::Cluster => false,
             });
-            // The whole comes first, and says it of its parts; so does a directory.
+            // The whole source sorts first, and its loss covers its parts. The same goes for a
+            // directory.
             let is_said = || lost.iter().any(|(of, lost)| of == source && lost.covers(part));
             if let Some(full) = full.filter(|_| !is_said()) {
                 lost.push(key);
@@ -266,8 +276,8 @@ impl Watch {
         (self.census, self.manifest) = (census, Some(id));
     }
 
-    /// Looks whether a source is the cluster that it was: a kubeconfig leads to another one as soon as somebody
-    /// chooses another context in it. That one is not compared with the first.
+    /// Checks that each source is still the same cluster, because switching the kubeconfig context
+    /// can point it elsewhere. A different cluster is not compared with the original.
     fn look_where(&mut self, point: u64, now: u64, census: &Census) {
         let sources = census.counts.keys().filter(|(_, part)| *part == Part::Whole);
         for (source, _) in sources.filter(|(source, _)| !census.failed.contains(source)) {
@@ -289,7 +299,7 @@ impl Watch {
         }
     }
 
-    /// Small changes are not worth a write.
+    /// Updates the persisted counts, skipping small changes to avoid a write.
     fn note_newest(&mut self) {
         let kept = self.seen.iter().filter(|((_, part), _)| !matches!(part, Part::Top(_)));
         let newest = kept.filter_map(|((source, part), seen)| {
@@ -316,7 +326,8 @@ impl Watch {
         let before = self.notes.losses.extract_if(.., |loss| {
             loss.source == *source && (loss.part == *part || part.covers(&loss.part))
         });
-        // Emptied in steps, and nobody said that the first was meant.
+        // If the source was emptied in steps and the first finding was not cleared, keep the
+        // earlier backup.
         let before: Vec<Loss> = before.collect();
         let is_of_all = |loss: &&Loss| loss.part == *part || loss.part == Part::Whole;
         let before_full = before.iter().filter(is_of_all).find(|loss| loss.held > full.items);
@@ -361,7 +372,8 @@ impl Watch {
         self.end(ended);
     }
 
-    /// Of findings that several share, what is left is told anew.
+    /// Marks findings as resolved. A finding that other losses still share is reported again
+    /// instead.
     fn end(&mut self, keys: Vec<(String, String)>) {
         for key in keys {
             let mut others = self.notes.losses.iter_mut().filter(|loss| loss.key() == key);
@@ -374,7 +386,7 @@ impl Watch {
         }
     }
 
-    /// What the fleet has not heard yet.
+    /// Returns the findings that have not been reported yet.
     fn untold(&self) -> Vec<v1::Finding> {
         let losses = &self.notes.losses;
         let keys: BTreeSet<_> = losses.iter().filter(|l| !l.told).map(Loss::key).collect();
@@ -384,14 +396,15 @@ impl Watch {
         keys.iter().filter_map(|key| finding(&of(key))).collect()
     }
 
-    /// A person says that a finding is dealt with by clearing it: then that is how the source is.
+    /// Forgets the losses whose findings a user has cleared, which accepts the source's current
+    /// content.
     fn accept(&mut self, standing: &[v1::Finding]) {
         let stands = |loss: &Loss| {
             let (kind, subject) = loss.key();
             standing.iter().any(|finding| finding.kind == kind && finding.subject == subject)
         };
         self.notes.losses.retain(|loss| !loss.told || stands(loss));
-        // A finding that was raised before the coordinators were upgraded holds nothing yet.
+        // A finding raised before the coordinators were upgraded does not hold any backups yet.
         for finding in
             standing.iter().filter(|it| self.coordinators_hold && it.held_points.is_empty())
         {
@@ -404,7 +417,8 @@ impl Watch {
     }
 }
 
-/// What people are told of losses that share a finding: no name of anything in the source (invariant K1).
+/// Builds the finding for losses that share one. It never names anything inside the source
+/// (invariant K1).
 fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
     let first = losses.first()?;
     let points: BTreeSet<u64> = losses.iter().map(|loss| loss.point).collect();
@@ -461,7 +475,7 @@ fn finding(losses: &[&Loss]) -> Option<v1::Finding> {
 }
 
 impl Engine {
-    /// Looks at the newest point, where that is known.
+    /// Checks the newest backup for losses, if that backup is known.
     pub(super) fn look_for_losses(&mut self) {
         let now = self.env.clock.now().as_millis();
         if let Some(Previous { head, current, .. }) = &self.previous {
@@ -473,8 +487,8 @@ impl Engine {
         }
     }
 
-    /// Tells the fleet what was emptied and what is back, and has it hold the last full points. What fails is
-    /// done with the next backup.
+    /// Reports new and resolved losses, and places holds on the last backups with the content.
+    /// Failures are retried with the next backup.
     pub(super) async fn tell_losses(&mut self) {
         self.keep_losses().await;
         if let Err(error) = self.try_tell_losses().await {
@@ -501,7 +515,7 @@ impl Engine {
         let (elapsed, now) = (self.env.clock.elapsed_millis(), self.env.clock.now().as_millis());
         let is_told = self.emptied.notes.losses.iter().any(|loss| loss.told);
         let is_long_ago = |asked: u64| elapsed.saturating_sub(asked) >= ASK_MILLIS;
-        // Longer only where the finding is known to stand: a point must not be held for ever.
+        // Extend a hold only if the finding is known to be open, so that no backup is held forever.
         let mut is_known = false;
         if is_told && self.emptied.asked_millis.is_none_or(is_long_ago) {
             let response = self.open_findings().await?;
@@ -520,7 +534,7 @@ impl Engine {
             self.emptied.notes.over.clear();
             self.emptied.notes.losses.iter_mut().for_each(|loss| loss.told = true);
         }
-        // A namespace that is being deleted is empty for a moment: that is worth no hold.
+        // A namespace that is being deleted is briefly empty, which does not justify a hold.
         let is_first = |loss: &Loss| loss.until_ms == 0 && !matches!(loss.part, Part::Top(_));
         let is_due = |loss: &&Loss| {
             let left = loss.until_ms.saturating_sub(now);
@@ -542,7 +556,7 @@ impl Engine {
         Ok(())
     }
 
-    /// Holds a backup for a week, and returns when the hold expires.
+    /// Holds a backup for a week and returns the hold's expiry time.
     pub(super) async fn place_timed_hold(&self, point: u64) -> Result<u64, ApiError> {
         let until = self.env.clock.now().plus_millis(HOLD_MILLIS);
         match point_store::hold(&self.client, &self.config.cluster, Sequence::new(point), until)
@@ -554,13 +568,14 @@ impl Engine {
         }
     }
 
-    /// The findings that stand of this cluster, without their words; `None` where nobody says.
+    /// Returns the cluster's open findings without their messages, or `None` if the coordinators do
+    /// not provide them.
     pub(crate) async fn standing(&self) -> Result<Option<Vec<v1::Finding>>, ApiError> {
         let response = self.open_findings().await?;
         Ok(response.answered.then_some(response.standing))
     }
 
-    /// Asks for the cluster's open findings, and whether the coordinators hold backups for them.
+    /// Queries the cluster's open findings, and whether the coordinators hold backups for them.
     pub(super) async fn open_findings(&self) -> Result<v1::ReportFindingsResponse, ApiError> {
         let request = v1::ReportFindingsRequest {
             write_id: Some(self.client.next_write_id()),

@@ -5,7 +5,8 @@ use proto::v1::Severity;
 
 use super::*;
 
-/// What a source of this name has: a directory by `/` at the end, and files, some with `=` and their size, or objects.
+/// Builds a manifest for one source. A path that ends in `/` is a directory, one under `core/` is
+/// an object, and any other is a file with an optional `=SIZE`.
 fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
     let item = |path: &&str| {
         let kind = match path {
@@ -27,7 +28,7 @@ fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
             xattrs: Vec::new(),
             size: size.parse().unwrap(),
             content: match path.as_str() {
-                // One of another size is that of another cluster.
+                // A different size represents a different cluster.
                 "cluster.json" => vec![cluster(size.parse().unwrap())],
                 _ => Vec::new(),
             },
@@ -46,7 +47,7 @@ fn manifest(number: u64, source: &str, paths: &[&str]) -> Manifest {
     }
 }
 
-/// Whose source `conf` may have objects, and say which cluster it is.
+/// Returns a detector whose source `conf` is a Kubernetes source.
 fn watch_of_cluster() -> Watch {
     let kinds = [("conf".to_owned(), &crate::kubernetes::KIND)].into();
     Watch { kinds, ..Watch::default() }
@@ -71,7 +72,8 @@ fn emptied_is_no_source_whose_content_could_not_be_read() {
     assert_eq!(kinds, [vec![], vec!["source-empty"]]);
 }
 
-/// What stands after points with these contents, a minute after each other: kind and message.
+/// Returns the kind and message of each open finding after backups with these contents, taken a
+/// minute apart.
 fn told(points: &[Vec<&str>]) -> Vec<(String, String)> {
     let mut watch = watch_of_cluster();
     for (number, paths) in (1..).zip(points) {
@@ -116,7 +118,7 @@ fn emptied_sources_and_parts_are_told_and_are_over_when_the_content_is_back() {
             vec![both.clone(), vec!["a/", "b/", "a/0"]],
             say("the source had 18 items and now has 1; last full point: 1"),
         ),
-        // A volume below the source's root, or a namespace: there, and empty.
+        // A volume below the source's root, or a namespace, that exists but is empty.
         (
             vec![both.clone(), one],
             say("1 directory or namespace is now empty; it had 9 items; last full point: 1; \
@@ -127,7 +129,7 @@ fn emptied_sources_and_parts_are_told_and_are_over_when_the_content_is_back() {
             say("1 directory or namespace is now empty; it had 5 items; last full point: 1; \
                  see the agent's log for names"),
         ),
-        // Somebody deleted it, and meant it.
+        // The namespace was deleted on purpose.
         (vec![cluster.clone(), empty_shop, others.clone()], vec![]),
         (
             vec![cluster, SHOP.to_vec()],
@@ -149,10 +151,11 @@ fn emptied_is_no_cluster_that_another_takes_the_place_of() {
         |points: &[Vec<&str>]| told(points).into_iter().map(|(kind, _)| kind).collect::<Vec<_>>();
     const OTHER: &str = "source-other-cluster";
     assert_eq!(told(&[first.clone(), second.clone()]), [OTHER]);
-    // It stands as long as the other one is there, and goes with the first one's return.
+    // The finding stays open while the other cluster is in place, and is resolved when the first
+    // returns.
     assert_eq!(told(&[first.clone(), second.clone(), second.clone()]), [OTHER]);
     assert!(told(&[first.clone(), second.clone(), first.clone()]).is_empty());
-    // Whoever says that it was meant has that one from then on.
+    // Clearing the finding accepts the new cluster.
     let mut watch = watch_of_cluster();
     let look = |watch: &mut Watch, number: u8, paths: &[&str]| {
         let point = manifest(u64::from(number), "conf", paths);
@@ -175,7 +178,7 @@ fn emptied_is_no_cluster_that_another_takes_the_place_of() {
     look(&mut watch, 4, &first);
     assert_eq!(watch.untold().len(), 1);
 
-    // Keys that were lost and made anew have another name for the same cluster.
+    // After lost keys are recreated, the same cluster has a different identity.
     let mut watch = watch_of_cluster();
     watch.know_by(1);
     look(&mut watch, 1, &[two, "core/ConfigMap/shop/a"]);
@@ -200,21 +203,21 @@ fn emptied_is_what_has_nothing_of_its_own_however_little_that_was() {
     let [unmounted, mounted, emptied] = [&unmounted, &mounted, &emptied]
         .map(|paths| paths.iter().map(String::as_str).collect::<Vec<_>>());
     for (points, expected) in [
-        // From the first point on.
+        // Empty since the first backup.
         (vec![vec![]], vec!["source-empty"]),
         (vec![vec!["x/"], vec!["x/"]], vec!["source-empty"]),
         (vec![vec![], vec!["x"]], vec![]),
         (vec![vec![], vec!["x"], vec![]], vec![EMPTIED]),
-        // A note below a mount point.
+        // A placeholder file under a mount point.
         (vec![vault.clone(), vec!["README"]], vec![EMPTIED]),
         (vec![vault.clone(), vec!["README"], vec!["README"]], vec![EMPTIED]),
         (vec![vault.clone(), vec!["README"], vault.clone()], vec![]),
         (vec![vault.clone(), vec!["README", "a=900"]], vec![]),
         (vec![vec!["vault=900"], vec!["README=20"]], vec![EMPTIED]),
         (vec![vec!["vault=900"], vec!["README=20"], vec!["vault=900"]], vec![]),
-        // Each night another name.
+        // A dump with a new name every night.
         (vec![vec!["dump-1=900"], vec!["dump-2=800"]], vec![]),
-        // A dump that failed, packed or not.
+        // A failed dump, compressed or not.
         (vec![dumps.clone(), vec!["meta=200", "one=0", "roles", "two=5000"]], vec![FILES]),
         (vec![dumps.clone(), vec!["meta=200", "one=20", "roles", "two=5000"]], vec![FILES]),
         (
@@ -223,7 +226,7 @@ fn emptied_is_what_has_nothing_of_its_own_however_little_that_was() {
         ),
         (vec![dumps.clone(), vec!["meta=200", "one=9000", "roles", "two=0"]], vec![]),
         (vec![dumps, vec!["meta=200", "roles", "two=5000"]], vec![]),
-        // A volume that is mounted below the top.
+        // A volume mounted below the top level.
         (vec![mounted.clone(), unmounted.clone()], vec![PART]),
         (vec![mounted.clone(), emptied.clone()], vec![PART]),
         (vec![mounted.clone(), unmounted, mounted.clone()], vec![]),
@@ -250,7 +253,7 @@ fn emptied_sources_are_seen_by_the_next_agent_and_end_by_a_persons_word() {
     look(&mut watch, 1, &["x", "y"]);
     let notes = serde_json::to_vec(&watch.notes).unwrap();
     std::fs::write(temp.path().join(FILE), notes).unwrap();
-    // It committed the empty point, and did not come to note it.
+    // The agent committed the empty backup but exited before saving its state.
     let mut watch = Watch::load(temp.path(), &[]);
     look(&mut watch, 2, &[]);
     let found = watch.untold();
@@ -282,7 +285,7 @@ fn emptied_is_said_of_a_source_that_the_config_lost_until_it_is_back() {
     assert_eq!(look(2, "new", &["x"]), told("old", "2 items", 1));
     assert_eq!(look(3, "new", &["x"]), told("old", "2 items", 1));
     assert_eq!(look(4, "old", &["x", "y"]), told("new", "1 item", 3));
-    // Its volume went first.
+    // The volume disappears before the source is removed from the config.
     assert_eq!(look(5, "old", &[]).len(), 2);
     assert_eq!(look(6, "new", &["x"]), told("old", "2 items", 4));
 }

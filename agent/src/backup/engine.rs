@@ -1,6 +1,9 @@
-//! One backup after the other: the session with the fleet, the newest point, and what people are
-//! told. State is put back only after an acknowledgement; any error drops it, and the next backup
-//! begins by asking the fleet where it stands. The steps of one backup are in `run`.
+//! The backup engine, which runs one backup at a time and manages the coordinator session, the
+//! newest backup and reporting.
+//!
+//! In-memory state is restored only after an acknowledgement. Any error discards it, and the next
+//! backup starts by asking the coordinators for the newest backup. The steps of a single backup are
+//! in `run`.
 
 use std::io::ErrorKind;
 use std::path::{Path, PathBuf};
@@ -44,74 +47,77 @@ use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::sources::{Followers, SeenPoint};
 use crate::waits::Waits;
 
-/// Backups that follow one at once, while things are renamed under it.
+/// Maximum number of immediate follow-up backups when items are renamed during a backup.
 const AGAIN_MAX: usize = 3;
 
-/// What is asked of a backup.
+/// Options for one backup.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct BackupRequest {
-    /// Bytes per second; 0: as the agent is configured.
+    /// Upload limit in bytes per second. 0 uses the agent's configured limit.
     pub limit_bytes_per_second: u64,
-    /// A full manifest and fresh sealed bytes.
+    /// Write a full manifest and re-encrypt all data.
     pub full: bool,
-    /// Sources that are followed are not asked: what they told is enough.
+    /// For watched sources, use the reported changes instead of listing again.
     pub changes_only: bool,
-    /// It follows one at once: what is costly to read was just read.
+    /// The backup immediately follows another, so expensive sources were just read.
     pub is_sequel: bool,
 }
 
-/// Where an engine stands, for whoever asks.
+/// A snapshot of the engine's status.
 #[derive(Debug, Clone, Default)]
 pub struct EngineStatus {
-    /// The agent's epoch; 0 before the first session.
+    /// The agent's epoch, or 0 before the first session.
     pub epoch: u64,
-    /// The newest acknowledged point known here.
+    /// Sequence number of the newest acknowledged backup that this agent knows.
     pub head_sequence: u64,
-    /// The cluster's id; `None` before the first session.
+    /// The cluster ID, or `None` before the first session.
     pub cluster: Option<ClusterId>,
-    /// What the last backup could not take, by source; empty: it is whole. No paths.
+    /// Per-source summary of the omissions in the last backup. Empty if it was complete. Contains
+    /// no paths.
     pub incomplete: String,
     /// Why sources could not be read in the last backup. Never sent to a coordinator (invariant K1).
     pub read_failures: Vec<String>,
-    /// Whether the newest point was made without some source, or by what `agent.toml` no longer says of it, or there
-    /// is no point.
+    /// Whether there is no backup, the newest one lacks a source, or a source's settings in
+    /// `agent.toml` have changed since.
     pub lacks_a_source: bool,
-    /// Whether the config names several coordinators, and no two of them said that they have the last point.
+    /// Whether several coordinators are configured but no two have confirmed the last backup.
     pub is_unconfirmed: bool,
 }
 
-/// What the fleet said when it made this agent the active one.
+/// Session parameters that the coordinators returned when they made this agent the active one.
 pub(super) struct Session {
     pub(super) fleet: FleetId,
     pub(super) cluster: ClusterId,
     pub(super) lineage: u32,
-    /// The key that the cluster is registered with.
+    /// The cluster's registered signing key.
     pub(super) signer: SigningPublicKey,
-    /// The newest point, where nobody here can open it.
+    /// The newest backup, if this agent cannot decrypt it.
     pub(super) blind: Option<Blind>,
     pub(super) epoch: Epoch,
-    /// What the whole fleet can read.
+    /// The fleet's feature level.
     level: AtomicU16,
-    /// The next point's number is at least this: after a restore of the fleet there is a gap.
+    /// Lower bound for the next sequence number. Restoring the coordinators leaves a gap.
     pub(super) next_sequence: Sequence,
 }
 
 impl Session {
-    /// Takes over what a coordinator says of the fleet's level, which rises when the last one was upgraded.
+    /// Stores the feature level reported by a coordinator. It rises after the last coordinator is
+    /// upgraded.
     pub(super) fn hear_level(&self, level: u32) {
-        // 0: one that did not say.
+        // 0 means that the coordinator did not report a level.
         if let Ok(level @ 1..) = u16::try_from(level) {
             self.level.store(level, Ordering::Relaxed);
         }
     }
 
-    /// What config bundles are written in: the newest that the whole fleet reads.
+    /// Returns the format for config bundles: the newest that the whole fleet can read.
     pub(super) fn format(&self) -> BundleFormat {
         BundleFormat::of_level(Level::new(self.level.load(Ordering::Relaxed)))
     }
 }
 
-/// What the agent needs to open its own points and to prove that it is the active one.
+/// The credentials that the agent needs to decrypt its own backups and to prove that it is the
+/// active instance.
 pub(crate) struct Access {
     pub(crate) client: Arc<FleetClient>,
     pub(crate) cluster_name: String,
@@ -121,64 +127,62 @@ pub(crate) struct Access {
     pub(crate) heads: KnownHeads,
 }
 
-/// Makes backups of one cluster.
+/// Runs the backups of one cluster.
 pub struct Engine {
     pub(super) config: Config,
     pub(super) env: Env,
     pub(super) home: Arc<Home>,
     pub(super) client: Arc<FleetClient>,
-    /// The pinned recovery key: the configured one, or one that followed it.
+    /// The pinned recovery key: the configured one or a successor.
     pub(super) recovery: RecoveryPublic,
     pub(super) configured_recovery: RecoveryPublic,
     pub(super) hints: Arc<Hints>,
-    /// Of sources that tell of their changes.
+    /// Watchers of the sources that report their changes.
     pub(super) followers: Followers,
-    /// Who hears of new points.
+    /// Notifies subscribers of new backups.
     points: Arc<Points>,
-    /// Kept through errors: opening it again would fence off a newer agent.
+    /// Kept across errors, because reopening the session would fence off a newer agent.
     pub(super) session: Option<Session>,
-    /// Whether `previous` is known to be where the fleet stands; false from the beginning of a backup
-    /// to its end.
+    /// Whether `previous` is known to match the coordinators' newest backup. It is `false` while a
+    /// backup runs.
     pub(super) synced: bool,
-    /// The newest point that was opened or acknowledged; `None` before the first, and where
-    /// the fleet has to be asked for it.
+    /// The newest backup that was decrypted or acknowledged. `None` before the first backup, or if
+    /// it must be fetched from the coordinators.
     pub(super) previous: Option<Previous>,
-    /// What operators want of the keys.
+    /// Key changes requested by users.
     pub(super) wanted: Mutex<Wanted>,
-    /// How many recovery keys came before the pinned one.
+    /// Number of recovery keys that preceded the pinned one.
     pub(super) known_generation: u32,
-    /// Whether older key bundles may be sealed to a former recovery key.
+    /// Whether older key bundles may still be wrapped for a former recovery key.
     pub(super) owes_wraps: bool,
-    /// What the fleet has of these findings; `None`: unknown.
+    /// The findings last reported to the coordinators, or `None` if unknown.
     pub(super) reported: Option<(Troubles, Option<RolledBack>)>,
-    /// Findings that the fleet did not hear of, and that no other backup finds again.
+    /// Unreported findings that a later backup would not detect again.
     pub(super) untold: Troubles,
-    /// Which sources lost what they had.
+    /// Detects emptied sources.
     pub(super) emptied: Watch,
     pub(super) loss: LossDetector,
-    /// What the config says of the sources, and said when points were made.
+    /// The current source settings, and those with which the last backups were made.
     tables: Tables,
-    /// The newest point that the fleet acknowledged to this agent.
+    /// Records the newest backup that the coordinators acknowledged to this agent.
     notebook: Notebook,
-    /// Ends when this machine has what it keeps of the last backup.
+    /// Completes when the local cache has been updated with the last backup.
     keeping: Option<oneshot::Receiver<()>>,
     pub(super) rolled_back: Option<RolledBack>,
-    /// What other coordinators said of acknowledged points.
+    /// Confirmations of acknowledged backups by other coordinators.
     pub(super) opinions: Opinions,
     runs: u64,
-    /// Whether the last point lacks something that was there all the time.
+    /// Whether the last backup missed an item that existed throughout it.
     has_missed: bool,
-    /// Uploads that the fleet does not take.
+    /// Tracks uploads that the coordinators are not accepting.
     pub(super) uploads: Waits,
     pub(super) status: EngineStatus,
 }
 
 impl Engine {
-    /// An engine over an opened home.
+    /// Creates an engine for an opened home directory.
     ///
-    /// # Errors
-    /// When the cache directory cannot be written, or what was noted of the newest point is
-    /// damaged.
+    /// Fails if the cache directory is not writable or the record of the newest backup is damaged.
     pub fn new(
         config: Config,
         env: Env,
@@ -236,34 +240,34 @@ impl Engine {
         })
     }
 
-    /// What it asks the fleet by.
+    /// Returns the coordinator client.
     pub(crate) const fn client(&self) -> &Arc<FleetClient> {
         &self.client
     }
 
-    /// Where backups are sealed.
+    /// Returns the directory in which backups are encrypted.
     pub(crate) fn state_dir(&self) -> &Path {
         &self.config.state_dir
     }
 
-    /// Of sources that tell of their changes.
+    /// Returns the watchers of the sources that report their changes.
     pub(crate) const fn followers(&self) -> &Followers {
         &self.followers
     }
 
-    /// Who hears of new points.
+    /// Returns the notifier for new backups.
     pub(crate) const fn points(&self) -> &Arc<Points> {
         &self.points
     }
 
-    /// Where it stands.
     #[must_use]
     pub fn status(&self) -> EngineStatus {
         let (lacks_a_source, is_unconfirmed) = (self.lacks_a_source(), self.is_unconfirmed());
         EngineStatus { lacks_a_source, is_unconfirmed, ..self.status.clone() }
     }
 
-    /// Where the newest point is not open here, nobody knows, and it says no.
+    /// Returns whether the newest backup lacks a source. Returns `false` if that backup exists but
+    /// is not loaded.
     fn lacks_a_source(&self) -> bool {
         let Some(previous) = &self.previous else {
             return self.session.is_some() && self.status.head_sequence == 0;
@@ -272,8 +276,8 @@ impl Engine {
         decide::lacks_a_source(sources, &previous.current.proofs) || self.tables.are_changed()
     }
 
-    /// What the agent needs to open its own points and to prove that it is the active one; `None`
-    /// before the first session and the first point.
+    /// Returns the credentials for decrypting the agent's own backups, or `None` until there is a
+    /// session and a backup.
     pub(crate) fn access(&self) -> Option<Access> {
         Some(Access {
             client: self.client.clone(),
@@ -285,7 +289,7 @@ impl Engine {
         })
     }
 
-    /// Tells whoever hears of new points of the newest.
+    /// Announces the newest backup to subscribers.
     fn tell_point(&self, committed_ms: u64, is_partial: bool) {
         if let Some(previous) = &self.previous {
             let (sequence, manifest) = (previous.head.sequence, previous.current.clone());
@@ -294,11 +298,11 @@ impl Engine {
         }
     }
 
-    /// Makes this agent the active one of its cluster, unless it is already, and finds out where
-    /// the fleet stands.
+    /// Makes this agent its cluster's active instance, if it is not already, and loads the newest
+    /// backup.
     ///
-    /// # Errors
-    /// When the fleet does not answer or refuses, or its keys are not those pinned here.
+    /// Fails if the coordinators are unreachable or refuse, or if their keys differ from the pinned
+    /// ones.
     pub async fn ensure_session(&mut self) -> Result<(), BackupError> {
         self.kept().await;
         if self.synced {
@@ -329,13 +333,14 @@ impl Engine {
         Ok(())
     }
 
-    /// Whether the fleet lost or withholds points that it acknowledged to this agent (invariant
-    /// K3). Backups go on all the same: they are what protects; a person has to look into it.
+    /// Detects whether the coordinators have lost or are withholding backups that they acknowledged
+    /// to this agent (invariant K3). A rollback needs investigation, but backups continue so that
+    /// the cluster stays protected.
     fn note_rollback(&mut self) {
         let Some(session) = &self.session else { return };
         let Some(seen) = self.notebook.seen(session.cluster) else { return };
         let offered = self.previous.as_ref().map(Previous::seen);
-        // What cannot be opened is not believed, but it is there.
+        // A backup that cannot be decrypted is unverified, but it does exist.
         let blind = session.blind.as_ref().map(|blind| blind.head.sequence);
         let rolled_back = match offered {
             None if blind.is_some_and(|head| head >= seen.sequence) => false,
@@ -354,23 +359,24 @@ impl Engine {
         }
     }
 
-    /// Remembers an acknowledged point, to tell an older state from it later.
+    /// Records an acknowledged backup for later rollback detection.
     async fn note_head(&mut self) {
         let (Some(session), Some(previous)) = (&self.session, &self.previous) else { return };
         let (fleet, cluster, seen) = (session.fleet, session.cluster, previous.seen());
         self.notebook.note(fleet, cluster, &self.config.cluster, seen).await;
     }
 
-    /// Ends it well: what was to be noted a little later is noted now.
+    /// Shuts down gracefully, flushing deferred writes.
     pub async fn close(&mut self) {
         self.kept().await;
         self.notebook.close().await;
     }
 
-    /// Opens the session; returns the newest point.
+    /// Opens the session and returns the newest backup.
     async fn open_session(&mut self) -> Result<Option<v1::Point>, BackupError> {
         let response = match self.ask_for_session().await {
-            // So many writes were tried in vain that a fleet which heard of none takes them for old ones.
+            // After many failed writes, coordinators that received none of them treat new writes as
+            // stale.
             Err(error) if error.code() == Code::SessionExpired => {
                 self.client.new_session();
                 self.ask_for_session().await?
@@ -381,7 +387,7 @@ impl Engine {
         self.note_wanted(response.key_orders, 0);
         self.client.hear(response.coordinators).await;
         self.owes_wraps = !response.key_bundles_owed.is_empty();
-        // Where some stand, they may be from before this agent's time, and all is told anew.
+        // Open findings may predate this agent, so report everything again if there are any.
         self.reported = response.without_findings.then(Default::default);
         self.status.epoch = session.epoch.get();
         self.status.cluster = Some(session.cluster);
@@ -403,7 +409,7 @@ impl Engine {
         opening.await
     }
 
-    /// Where the fleet stands after a backup whose end is not known.
+    /// Fetches the newest backup, after a run whose outcome is unknown.
     async fn newest_point(&mut self) -> Result<Option<v1::Point>, BackupError> {
         let request = v1::GetPointRequest {
             cluster_name: self.config.cluster.clone(),
@@ -419,13 +425,14 @@ impl Engine {
             .await;
         match asked {
             Ok(response) => {
-                // It moves on when coordinators were lost.
+                // The next sequence number jumps ahead after coordinators were lost.
                 if let (Some(session), Some(cluster)) = (&mut self.session, &response.cluster) {
                     session.next_sequence = Sequence::new(cluster.next_sequence.max(1));
                 }
                 Ok(response.point)
             }
-            // Nothing to be fenced off: the session's answer tells the number.
+            // There is no backup to fence off, and the session response has the next sequence
+            // number.
             Err(error) if error.code() == Code::PointNotFound => self.open_session().await,
             Err(error) => Err(error.into()),
         }
@@ -449,7 +456,7 @@ impl Engine {
             );
         }
         previous.is_absent = point.absent_bundles > 0 || is_short;
-        // What follows is told as a change of what the fleet has.
+        // The next commit is relative to the bundles that the coordinators list.
         previous.needs = listed;
         previous.hints = loaded.unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot use the cache; reading all data again");
@@ -474,7 +481,7 @@ impl Engine {
             .map_err(|_| BackupError::Answer("signing key"))?;
         if signer == ours {
             if self.home.signing_key_is_new() {
-                // Told before a crash.
+                // The new key was registered before a crash.
                 self.home.keep_signing_key()?;
             }
         } else if !self.home.signing_key_is_new() {
@@ -515,18 +522,16 @@ impl Engine {
         }
     }
 
-    /// Makes one backup; returns the acknowledged point.
+    /// Runs one backup and returns it once it is acknowledged.
     ///
-    /// # Errors
-    /// Whatever kept it from being acknowledged. `STALE_EPOCH` is final: a newer agent of the
-    /// cluster is active.
+    /// `STALE_EPOCH` is permanent: a newer agent of the cluster is active.
     pub async fn run(
         &mut self,
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
         let mut point = self.run_believed(request, progress.clone()).await?;
-        // It has another name now, under which the next point finds it.
+        // An item was renamed during the backup. The next backup finds it under its new name.
         for _ in 0..AGAIN_MAX {
             if !std::mem::take(&mut self.has_missed) {
                 break;
@@ -544,7 +549,7 @@ impl Engine {
                 }
             }
         }
-        // An acknowledgement may tell what operators want of the keys: it is done at once.
+        // An acknowledgement can carry key change requests. Apply them immediately.
         if self.keys_wanted() {
             self.ask_for_recovery();
             match self
@@ -563,18 +568,19 @@ impl Engine {
         Ok(point)
     }
 
-    /// What is known of the newest point may not be so any more: the next backup asks.
+    /// Discards the cached newest backup, so that the next run fetches it.
     pub(super) fn forget_previous(&mut self) {
         self.previous = None;
         self.synced = false;
     }
 
-    /// The keys of the newest point.
+    /// Returns the keyring of the newest backup.
     pub(super) fn newest_keyring(&self) -> Option<&Arc<bundle::Keyring>> {
         self.previous.as_ref().map(|previous| &previous.keyring)
     }
 
-    /// One backup, once more at the coordinator that denied its point.
+    /// Runs one backup. If a second coordinator denies the result, retries once at that
+    /// coordinator.
     async fn run_believed(
         &mut self,
         request: BackupRequest,
@@ -592,7 +598,8 @@ impl Engine {
             }
             match (&result, &first_at) {
                 (Err(BackupError::Denied { by, .. }), None) => first_at = Some(by.clone()),
-                // Or one that denies and then refuses all would have drawn the agent away for good.
+                // Switch back. Otherwise a coordinator that denies a backup and then rejects every
+                // request would capture the agent permanently.
                 (Err(_), Some(first)) if !is_denied => {
                     self.client.turn_to(first);
                     return result;
@@ -602,15 +609,15 @@ impl Engine {
         }
     }
 
-    /// One backup, once more where what was in the way is known to be gone.
+    /// Runs one backup, and retries once after a recoverable error.
     async fn run_mended(
         &mut self,
         request: BackupRequest,
         progress: Arc<dyn Progress>,
     ) -> Result<v1::Point, BackupError> {
         match self.run_once(request, progress.clone()).await {
-            // The fleet was restored from a snapshot and does not know this session: no newer agent
-            // took its place, so this one goes on with a new one.
+            // The coordinators were restored from a snapshot and do not know this session. No newer
+            // agent has replaced this one, so it opens a new session.
             Err(error) if error.code() == Code::SessionExpired => {
                 tracing::warn!(%error, "the agent's session expired; opening a new session");
                 self.session = None;
@@ -618,26 +625,27 @@ impl Engine {
                 self.client.new_session();
                 self.run_once(request, progress).await
             }
-            // The backup took longer than a lease lasts without a word, or a clock was set.
+            // The lease expired because renewals did not get through, or a clock was changed.
             Err(error) if error.code() == Code::LeaseGone => {
                 tracing::warn!(%error, "restarting the upload");
                 self.run_once(request, progress).await
             }
-            // It is looked at again, and what is there now is used.
+            // The retry rereads the cluster key and uses the current one.
             Err(error @ BackupError::KekChanged) => {
                 tracing::warn!(%error, "retrying the backup");
                 self.run_once(request, progress).await
             }
-            // The fleet stands elsewhere than this agent thought: after it lost coordinators, or when
-            // an acknowledgement did not arrive. It asks, and goes on from there.
-            // Coordinators that were rolled back may not have the previous backup at all.
+            // The agent's view of the newest backup is stale, because coordinators were lost or an
+            // acknowledgement did not arrive. The retry resynchronizes. Coordinators that were
+            // rolled back may not have the previous backup at all.
             Err(error) if matches!(error.code(), Code::StaleHead | Code::PointNotFound) => {
                 tracing::warn!(%error, "resynchronizing with the coordinators and retrying the backup");
                 self.run_once(request, progress).await
             }
             Err(error @ BackupError::Denied { .. }) => Err(error),
             Err(error) if error.code().is_retryable() && !request.full => {
-                // What a commit waited for in vain may be gone for ever: the fleet knows.
+                // The commit may have waited for bundles that are permanently lost. Ask the
+                // coordinators.
                 let known = self.ensure_session().await;
                 let is_absent = self.previous.as_ref().is_some_and(|previous| previous.is_absent);
                 if known.is_ok() && is_absent {
@@ -657,12 +665,12 @@ impl Engine {
     ) -> Result<v1::Point, BackupError> {
         self.prepare_keys()?;
         self.ensure_session().await?;
-        // An order that came with the session.
+        // Opening the session may have delivered a key change request.
         self.prepare_keys()?;
-        // On bytes that are nowhere nothing can be built.
+        // An incremental backup cannot build on data that is no longer stored.
         request.full |= self.previous.as_ref().is_some_and(|previous| previous.is_absent);
-        // Until an acknowledgement, nothing of it is believed any more: also when this future is
-        // dropped half way.
+        // Distrust the cached state until an acknowledgement arrives. This also covers cancellation
+        // of this future.
         self.synced = false;
         self.look_for_losses();
         let previous = self.previous.take();
@@ -696,8 +704,8 @@ impl Engine {
         Ok(point)
     }
 
-    /// After the acknowledgement: the fleet hears what was found, and nobody waits while this machine
-    /// keeps what it needs for the next backup.
+    /// Handles an acknowledged backup: reports findings, and updates the local cache in the
+    /// background.
     async fn take_over(
         &mut self,
         outcome: Outcome,
@@ -718,7 +726,7 @@ impl Engine {
         }
         match keep {
             Some(keep) => self.keep(keep, spool),
-            // Most points: there is no spool, or nothing in it that is needed.
+            // The common case: there is no spool, or nothing in it is needed.
             None => clear(&spool),
         }
         let settled = self.settle_keys().await;
@@ -732,7 +740,7 @@ impl Engine {
         Ok(point)
     }
 
-    /// Begins to keep what was sent; [`Self::kept`] waits for its end.
+    /// Starts caching the uploaded bundles in the background. [`Self::kept`] waits for completion.
     fn keep(&mut self, keep: Keep, spool: PathBuf) {
         let (env, home) = (self.env.clone(), self.home.clone());
         let (ended, kept) = oneshot::channel();
@@ -743,7 +751,8 @@ impl Engine {
             }
             let clearing = move || {
                 clear(&spool);
-                // Its lock is held until then: another agent's spools may have the same names.
+                // Hold the home directory's lock until now, because another agent's spools could
+                // have the same names.
                 drop(home);
             };
             if let Err(error) = env.blocking("clear the spool", clearing).await {
@@ -754,10 +763,10 @@ impl Engine {
         self.env.spawn.task("keep-sent", Box::pin(keeping));
     }
 
-    /// Waits until this machine has what it keeps of the last backup.
+    /// Waits until the local cache has been updated with the last backup.
     pub async fn kept(&mut self) {
         if let Some(kept) = &mut self.keeping {
-            // An error is that it ended without a word.
+            // An error means that the task ended without signaling.
             let _ = kept.await;
             self.keeping = None;
         }
@@ -770,14 +779,14 @@ fn clear(spool: &Path) {
     let mut cleared = std::fs::remove_dir_all(spool);
     for _ in 0..SPOOL_TRIES {
         match &cleared {
-            // What was being written when the backup failed came in between.
+            // A write that was in flight when the backup failed created another file.
             Err(error) if error.kind() == ErrorKind::DirectoryNotEmpty => {
                 cleared = std::fs::remove_dir_all(spool);
             }
             _ => break,
         }
     }
-    // A point that is a statement needs none.
+    // An unchanged backup has no spool.
     if let Err(error) = cleared
         && error.kind() != ErrorKind::NotFound
     {

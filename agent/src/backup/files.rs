@@ -1,5 +1,6 @@
-//! The small files of a new point: manifest, and key bundle with its wraps where the keys
-//! changed; and the proof that they open before anything is committed (invariant B4).
+//! Builds the small files of a new backup: the manifest and, if the keys changed, the key bundle
+//! and wrapped keys. Verifies that the keys can be decrypted before anything is committed
+//! (invariant B4).
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -24,7 +25,7 @@ use super::{BackupError, opening};
 use crate::home::create_private;
 use crate::upload::UploadFile;
 
-/// What each source proves: complete, or why not.
+/// Returns each source's status, with the reason if it is not complete.
 pub(super) fn proofs(surveys: &[Survey], troubles: &Troubles) -> Vec<Proof> {
     surveys
         .iter()
@@ -43,13 +44,14 @@ pub(super) fn proofs(surveys: &[Survey], troubles: &Troubles) -> Vec<Proof> {
         .collect()
 }
 
-/// The metadata of the sources that have any. It is stored with a new manifest, but never causes one.
+/// Returns the metadata of the sources that have any. It is stored with a new manifest, but never
+/// causes one.
 pub(super) fn metadata(surveys: &[Survey]) -> SourceMetadata {
     let described = surveys.iter().filter(|survey| !survey.metadata.is_empty());
     described.map(|survey| (survey.source.clone(), survey.metadata.clone())).collect()
 }
 
-/// Proofs as the fleet is told.
+/// Converts source statuses to the wire format.
 pub(super) fn wire_proofs(proofs: &[Proof]) -> Vec<v1::SourceProof> {
     proofs
         .iter()
@@ -68,26 +70,26 @@ pub(super) fn wire_proofs(proofs: &[Proof]) -> Vec<v1::SourceProof> {
         .collect()
 }
 
-/// A new point, sealed and checked, ready to be sent.
+/// A new backup that is encrypted, verified and ready to upload.
 pub(super) struct Made {
     pub(super) identity: Identity,
     pub(super) head: Head,
     pub(super) base: Base,
-    /// All of its manifest but the items, which the last point and `changes` have.
+    /// The manifest without its items, which are in the previous backup and `changes`.
     pub(super) point: Manifest,
     pub(super) changes: Arc<Changes>,
     pub(super) needs: BTreeSet<BundleId>,
     pub(super) uploads: Vec<UploadFile>,
 }
 
-/// What the files are made from.
+/// Builds the manifest and key files of a backup.
 pub(super) struct Files<'a> {
     pub(super) env: &'a Env,
     pub(super) shelf: Shelf<'a>,
     pub(super) recovery: &'a RecoveryPublic,
     pub(super) keyring: &'a Arc<Keyring>,
     pub(super) identity: Identity,
-    /// The point before, which need not be open.
+    /// The previous backup, which need not be decryptable.
     pub(super) parent: Option<&'a Head>,
     pub(super) spool: &'a Path,
 }
@@ -101,7 +103,7 @@ struct Keys {
 }
 
 impl Files<'_> {
-    /// Seals and checks everything.
+    /// Encrypts and verifies all files.
     #[allow(clippy::too_many_arguments)] // each is another part of the point
     pub(super) async fn make(
         &self,
@@ -126,7 +128,7 @@ impl Files<'_> {
             metadata,
         };
         let mut needs = KeyNeeds::of(changes.list(last));
-        // The manifest's own file, and its base's.
+        // The data keys of the manifest itself and of its base are needed too.
         needs.deks.insert(self.keyring.current_dek());
         let base = previous.filter(|_| !full).map(|known| known.base.after(last, &changes));
         needs.deks.extend(base.iter().flat_map(|base| &base.deks));
@@ -174,7 +176,7 @@ impl Files<'_> {
         Ok(Made { identity: self.identity, head, base, point, changes, needs, uploads })
     }
 
-    /// The last point's key bundle still fits.
+    /// Reuses the previous backup's key bundle.
     async fn old_keys(&self, previous: &Previous) -> Result<Keys, BackupError> {
         let head = &previous.head;
         Ok(Keys {
@@ -186,7 +188,8 @@ impl Files<'_> {
         })
     }
 
-    /// A key bundle with the secrets just read and those of the last one that are still needed.
+    /// Builds a key bundle from the secrets just read and the previous secrets that are still
+    /// needed.
     async fn new_keys(
         &self,
         mut secrets: Secrets,
@@ -246,7 +249,8 @@ impl Files<'_> {
         Ok(Keys { bundle, wraps, bundle_bytes, wraps_bytes, uploads })
     }
 
-    /// Seals a manifest: with its own items, or with those that `changes` make of the last point's.
+    /// Encrypts a manifest, with either its own items or the result of applying `changes` to the
+    /// previous items.
     async fn manifest(
         &self,
         predecessor: BundleId,

@@ -1,5 +1,5 @@
-//! What a person should know of a source, as findings of the fleet. They carry counts only: paths
-//! are plaintext (invariant K1) and stay in a file of the agent's own directory.
+//! Converts source issues into findings. Findings carry only counts, because paths are plaintext
+//! (invariant K1). The paths stay in a file in the agent's directory.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -12,23 +12,24 @@ use crate::findings::{clear, raise};
 use crate::sources::{Extent, SourceError, Trouble};
 use crate::stored_text;
 
-/// The fleet takes so many in one report.
+/// Maximum number of findings that the coordinators accept in one report.
 const REPORT_MAX: usize = 64;
-/// Why a source has failed that could not be read.
-/// Reasons are stored in manifests and compared between backups, so their wording must not change.
+/// Failure reason for a source that could not be read. Reasons are stored in manifests and compared
+/// between backups, so their wording must not change.
 const OUT_OF_REACH: &str = "out of reach";
 
-/// How often each kind of trouble occurred, per source.
+/// Number of occurrences of each issue, per source.
 pub(crate) type Troubles = BTreeMap<(String, Trouble), u64>;
 
-/// The fleet offered an older newest point than it had acknowledged, or another one.
+/// A detected rollback: the coordinators reported a newest backup that is older than, or different
+/// from, the one they acknowledged.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct RolledBack {
     pub(crate) acknowledged: Sequence,
     pub(crate) offered: Sequence,
 }
 
-/// Counts a source's troubles.
+/// Adds a source's issues to the counts.
 pub(crate) fn count(troubles: &mut Troubles, source: &str, found: &[(Trouble, Vec<u8>)]) {
     for (trouble, _) in found {
         tracing::debug!(
@@ -40,7 +41,7 @@ pub(crate) fn count(troubles: &mut Troubles, source: &str, found: &[(Trouble, Ve
     }
 }
 
-/// Those of sources of which nothing can be taken.
+/// Returns the issues of sources that failed entirely.
 pub(crate) fn of_errors(errors: &[SourceError]) -> Troubles {
     let of = |error: &'_ SourceError| {
         let source = error.source_name().to_owned();
@@ -49,7 +50,7 @@ pub(crate) fn of_errors(errors: &[SourceError]) -> Troubles {
     errors.iter().flat_map(of).collect()
 }
 
-/// The same with their paths, a line each, for the list in the agent's directory.
+/// Formats issues with their paths, one per line, for the list in the agent's directory.
 pub(crate) fn lines(source: &str, found: &[(Trouble, Vec<u8>)]) -> String {
     let line = |(trouble, path): &(Trouble, Vec<u8>)| {
         format!("{source}\t{}\t{}\n", trouble.details().finding.name, path.escape_ascii())
@@ -57,7 +58,7 @@ pub(crate) fn lines(source: &str, found: &[(Trouble, Vec<u8>)]) -> String {
     found.iter().map(line).collect()
 }
 
-/// Why a source's part is not proved complete, if it is not.
+/// Returns the reason why a source is incomplete, or `None` if it is complete.
 pub(crate) fn unproved(troubles: &Troubles, source: &str) -> Option<String> {
     let of = |trouble| troubles.get(&(source.to_owned(), trouble)).copied();
     if of(Trouble::OUT_OF_REACH).is_some() {
@@ -74,17 +75,17 @@ pub(crate) fn unproved(troubles: &Troubles, source: &str) -> Option<String> {
     (!reasons.is_empty()).then(|| reasons.join(", "))
 }
 
-/// Whether what was read of a source is known to be of no use as it is.
+/// Returns whether the data read from a source is known to be unusable.
 pub(crate) fn has_failed(troubles: &Troubles, source: &str) -> bool {
     troubles.keys().any(|(of, trouble)| of == source && trouble.extent() == Extent::Failure)
 }
 
-/// Whether a point has a source as it was then, and not as the point before had it.
+/// Returns whether a backup read the source, rather than carrying it over from the previous backup.
 pub(crate) fn was_read(state: &ProofState) -> bool {
     !matches!(state, ProofState::Failed(reason) if reason.starts_with(OUT_OF_REACH))
 }
 
-/// All that keeps a point from being whole, by source; empty: it is.
+/// Summarizes, per source, why a backup is incomplete. Returns an empty string if it is complete.
 pub(crate) fn incomplete(troubles: &Troubles) -> String {
     let sources: BTreeSet<&str> = troubles.keys().map(|(source, _)| source.as_str()).collect();
     let reason = |source: &str| {
@@ -93,13 +94,15 @@ pub(crate) fn incomplete(troubles: &Troubles) -> String {
     sources.into_iter().filter_map(reason).collect::<Vec<_>>().join("; ")
 }
 
-/// Those that show only while something is read: the next backup does not read it.
+/// Keeps only the issues that appear while an item is read. The next backup does not reread the
+/// item, so it would miss them.
 pub(crate) fn seen_once(mut troubles: Troubles) -> Troubles {
     troubles.retain(|(_, trouble), _| trouble.details().finding.end == FindingEnd::ByPerson);
     troubles
 }
 
-/// Findings to raise and to clear, in reports that the fleet takes; one at least, which may be empty.
+/// Splits the findings to raise and clear into batches that the coordinators accept. Returns at
+/// least one batch, which may be empty.
 pub(crate) fn parts(
     raise: Vec<v1::Finding>,
     clear: Vec<v1::Finding>,
@@ -114,13 +117,13 @@ pub(crate) fn parts(
     parts
 }
 
-/// The findings to raise, and those to clear: all other kinds of these sources.
+/// Returns the findings to raise, and all other kinds for these sources as findings to clear.
 pub(crate) fn report(
     troubles: &Troubles,
     rolled_back: Option<RolledBack>,
     sources: &[String],
 ) -> (Vec<v1::Finding>, Vec<v1::Finding>) {
-    // Never cleared from here: whether it is explained, a person decides.
+    // The agent never clears this finding. A user decides whether the rollback is explained.
     let mut raised: Vec<v1::Finding> = rolled_back.map(head_rolled_back).into_iter().collect();
     let mut cleared = Vec::new();
     for source in sources {
@@ -129,7 +132,8 @@ pub(crate) fn report(
                 Some(count) => {
                     raised.push(raise(trouble.details().finding, source, message(trouble, *count)))
                 }
-                // It shows once, as what did not change is not read again: whether it is dealt with, a person says.
+                // Unchanged items are not reread, so this issue appears only once. A user must
+                // clear it.
                 None if trouble.details().finding.end == FindingEnd::ByPerson => {}
                 None => cleared.push(clear(trouble.details().finding.name, source)),
             }
@@ -138,14 +142,15 @@ pub(crate) fn report(
     (raised, cleared)
 }
 
-/// Of findings that stand, those that nobody looks at again: of sources that the config does not have any more, and of
-/// a full disk, on which an agent before this one could not note that it had told of it.
+/// Returns the open findings that would never be reevaluated: those of sources removed from the
+/// config, and a full disk, whose report an earlier agent could not record.
 pub(crate) fn of_others(
     standing: Vec<v1::Finding>,
     sources: &[String],
 ) -> impl Iterator<Item = v1::Finding> {
     standing.into_iter().filter(|finding| {
-        // Values under a fixed key are as good as clear text where they are, whoever backs them up.
+        // Values under a hard-coded key are effectively plaintext at the source, whether or not it
+        // is backed up.
         let stays = [source::FIXED_KEY.name, source::DROPPED.name].contains(&&*finding.kind);
         // Removing a source must not release its last good backup.
         let stays = stays

@@ -1,4 +1,4 @@
-//! A source whose vendor seals values under a key that is the same everywhere.
+//! Tests for a source whose vendor encrypts values with a hard-coded key.
 
 use bundle::{Kek, SigningKey};
 use proto_types::{Epoch, FleetId, LogTime, Sequence};
@@ -9,7 +9,7 @@ use crate::progress::NoProgress;
 use crate::sources::directory::DirectoryConfig;
 use crate::sources::{DirectorySource, FixedKey, Listing, Reading, SourceError, list_all};
 
-/// What stands in the vendor's program.
+/// The key that is hard-coded in the vendor's program.
 const FIXED: &[u8] = b"a key that everybody has";
 
 fn stream(len: usize) -> Vec<u8> {
@@ -21,7 +21,8 @@ fn tag(sealed: &[u8]) -> [u8; 8] {
     Sha256::digest([FIXED, sealed].concat())[..8].try_into().unwrap()
 }
 
-/// `name=ENC(hex)`: the vendor's stream over the value, then its tag.
+/// Returns `name=ENC(hex)`, where the hex is the value XORed with the vendor's keystream, followed
+/// by its tag.
 fn vendor_seals(name: &str, value: &str) -> String {
     let sealed: Vec<u8> = value.bytes().zip(stream(value.len())).map(|(a, b)| a ^ b).collect();
     format!("{name}=ENC({}{})\n", hex::encode(&sealed), hex::encode(tag(&sealed)))
@@ -62,9 +63,9 @@ async fn fixed_key_values_are_taken_for_secrets_and_reported() {
     let root = temp.path().join("data");
     std::fs::create_dir(&root).unwrap();
     let sealed = vendor_seals("ldap", "hunter2");
-    // A value under another key than the fixed one, and text that only looks like it.
+    // A value encrypted with another key, and text that only resembles an encrypted value.
     let other = "ldap=ENC(00112233445566778899aabbccddeeff)\n";
-    // One that begins in one piece and ends in the next.
+    // A value that spans a piece boundary.
     let piece = usize::try_from(crate::sources::PIECE_BYTES).unwrap();
     let long = [&"# nothing\n".repeat(piece / 10 - 2), sealed.as_str(), other].concat();
     let at = long.find(&sealed).unwrap();
@@ -104,7 +105,8 @@ async fn fixed_key_values_are_taken_for_secrets_and_reported() {
     let output = output.await.unwrap().unwrap();
     let fixed = |name: &str| (Trouble::FIXED_KEY, name.as_bytes().to_vec());
     assert_eq!(output.troubles[0], [fixed("old.conf"), fixed("x.conf")]);
-    // It is in the key bundle, under the cluster's own keys, byte for byte; the others are not.
+    // Only the affected files are in the key bundle, unmodified and encrypted with the cluster's
+    // own keys.
     let id = keyring.blob_id(sealed.as_bytes());
     assert_eq!(output.secrets.get(&id), Some(sealed.as_bytes()));
     for part in [&long[..piece], &long[piece..]] {

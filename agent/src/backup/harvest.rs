@@ -1,5 +1,5 @@
-//! What was read of a source, put together as the new point's items while it is read: there is no room for them
-//! twice. Until the config bundle is finished, nobody knows where their blobs are. Pure.
+//! Builds the new backup's items in place while a source is read, because two copies may not fit in
+//! memory. Blob locations are filled in after the config bundle is finished. Performs no I/O.
 
 use bundle::{BlobId, Item, ItemKey, ItemKind, Location, Piece};
 use proto_types::{BundleId, DekId};
@@ -8,42 +8,42 @@ use super::BackupError;
 use super::changes::keep;
 use crate::sources::{End, Version};
 
-/// The number of the reading that counts, where none does.
+/// Attempt number that marks an entry as unreadable.
 const MISSED: u8 = u8::MAX;
 
-/// Where a blob is that has no place yet.
+/// Placeholder location for a blob that has not been written yet.
 const NOWHERE: Location =
     Location::Config { bundle: BundleId::ZERO, dek: DekId::ZERO, offset: 0, sealed_len: 0 };
 
-/// What was read of a source's entries, in their order.
+/// Collects the items read from a source, in entry order.
 #[derive(Default)]
 pub(crate) struct Harvest {
     pub(crate) items: Vec<Item>,
-    /// What each item may be compared with next time.
+    /// The version to cache for each item.
     pub(crate) versions: Vec<Option<Version>>,
-    /// The numbers of entries that could not be read, and have no item.
+    /// Numbers of the entries that could not be read and have no item.
     pub(crate) missed: Vec<u32>,
-    /// While it is read: which reading of each entry counts.
+    /// The current read attempt of each entry. Used only during reading.
     readings: Vec<u8>,
 }
 
-/// A piece of an entry.
+/// Identifies one piece of an entry.
 #[derive(Clone, Copy)]
 pub(super) struct Slot {
     pub(super) source: usize,
     pub(super) item: usize,
     pub(super) piece: usize,
-    /// Which reading of the entry; older ones do not count.
+    /// The read attempt. Results of older attempts are ignored.
     pub(super) reading: u8,
 }
 
-/// A piece whose blob has no id and no place yet.
+/// Returns a placeholder piece whose blob has no ID or location yet.
 pub(super) const fn waiting(plain_len: u32) -> Piece {
     Piece::Blob { id: BlobId::from_bytes([0; BlobId::LEN]), plain_len, location: NOWHERE }
 }
 
 impl Harvest {
-    /// Of as many entries, at most.
+    /// Creates a collector for up to `entries` entries.
     pub(super) fn with_capacity(entries: usize) -> Self {
         Self {
             items: Vec::with_capacity(entries),
@@ -53,7 +53,7 @@ impl Harvest {
         }
     }
 
-    /// Begins the next entry; returns its place.
+    /// Starts the next entry and returns its index.
     pub(super) fn begin(&mut self, source: &str, kind: ItemKind) -> usize {
         let End { attributes, link_target, hard_link, xattrs, .. } = End::of(None);
         self.items.push(Item {
@@ -74,23 +74,23 @@ impl Harvest {
         self.items.len() - 1
     }
 
-    /// Forgets what was read of an entry before this reading.
+    /// Starts a read attempt, discarding the content of earlier attempts.
     pub(super) fn begin_reading(&mut self, item: usize, reading: u8) {
         self.readings[item] = reading;
         self.items[item].content.clear();
     }
 
-    /// Adds the next piece of an entry.
+    /// Appends a piece to an entry.
     pub(super) fn add(&mut self, item: usize, piece: Piece) {
         let content = &mut self.items[item].content;
         if content.is_empty() {
-            // Most have one piece, and there would be room for four.
+            // Most items have one piece, but `push` would allocate space for four.
             content.reserve_exact(1);
         }
         content.push(piece);
     }
 
-    /// Notes which blob a piece is.
+    /// Sets the blob ID of a piece.
     pub(super) fn identify(&mut self, slot: Slot, blob: BlobId) {
         if self.readings[slot.item] == slot.reading
             && let Some(Piece::Blob { id, .. }) = self.items[slot.item].content.get_mut(slot.piece)
@@ -99,7 +99,7 @@ impl Harvest {
         }
     }
 
-    /// Notes what an entry was when it was read.
+    /// Records the entry's metadata as of the read.
     pub(super) fn end_reading(&mut self, item: usize, end: End) {
         self.versions[item] = end.version;
         let item = &mut self.items[item];
@@ -114,18 +114,18 @@ impl Harvest {
         item.content.shrink_to_fit();
     }
 
-    /// Names the item of an entry that was read.
+    /// Sets the path of an entry that was read.
     pub(super) fn name(&mut self, item: usize, path: Vec<u8>) {
         self.items[item].key.path = path;
     }
 
-    /// Leaves out an entry that could not be read. Its place stays until the end, so that slots of others do not
-    /// move.
+    /// Marks an entry as unreadable. It is removed only at the end, so that other entries keep
+    /// their indexes.
     pub(super) fn miss(&mut self, item: usize) {
         self.readings[item] = MISSED;
     }
 
-    /// Ends it: gives every blob its place, by its id and length.
+    /// Finishes collecting. `place` resolves each blob's location from its ID and length.
     pub(super) fn settle(
         mut self,
         place: impl Fn(BlobId, u32) -> Option<Piece>,
@@ -148,7 +148,7 @@ impl Harvest {
     }
 }
 
-/// For each entry, in their order, the place of its item, if it was read.
+/// Yields, for each entry in order, the index of its item, or `None` if it was not read.
 pub(super) fn places(missed: &[u32]) -> impl Iterator<Item = Option<usize>> {
     let (mut missed, mut places) = (missed.iter().peekable(), 0..);
     (0_u32..).map(move |number| match missed.next_if_eq(&&number) {

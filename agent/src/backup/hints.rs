@@ -1,7 +1,8 @@
-//! The agent's memory of the versions of the items that it last sent, in sled: small values, never
-//! the only copy of anything. It is bound to the manifest it was made for; any other one, damage or
-//! loss costs one reading of the sources and nothing else. A point that is equal to the one before
-//! has its manifest, and writes nothing here. Names are kept as hashes only.
+//! A sled cache of the versions of the items in the last backup.
+//!
+//! It holds only small values, and never the only copy of anything. It is valid for one manifest: a
+//! mismatch, damage or loss costs only one full read of the sources. An unchanged backup reuses the
+//! previous manifest and writes nothing here. Item names are stored only as hashes.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -14,26 +15,27 @@ use sha2::{Digest, Sha256};
 
 use crate::sources::Version;
 
-/// Between two tries at a store that is still locked.
+/// Delay between attempts to open a database that is still locked.
 const LOCK_PAUSE: Duration = Duration::from_millis(20);
 const CACHE_BYTES: u64 = 4 << 20;
-/// sled cleans and syncs its file so often, whether anything changed or not (500 by default). What a
-/// crash takes is read again.
+/// Interval at which sled cleans and syncs its file, even without changes (500 ms by default).
+/// Items whose versions are lost in a crash are reread.
 const SYNC_EVERY_MILLIS: u64 = 10_000;
-/// Older agents had another key, and what they noted is read again.
+/// Database key of the manifest ID. Older agents used a different key, so their entries are ignored
+/// and the items are reread.
 const MANIFEST_KEY: &[u8] = b"versions of";
 const NAME_BYTES: usize = 16;
-/// Hints are kept in so many values, by the first bits of their names' hashes: sled takes some
-/// 4 KiB of memory for each small value that is written (20,000 of them were 85 MiB).
+/// Versions are grouped into buckets by this many leading bits of the name hash. sled uses about 4
+/// KiB of memory for each small value written (85 MiB for 20,000).
 const BUCKET_BITS: u32 = 9;
 
-/// The store of hints.
+/// The persistent cache of item versions.
 pub(crate) struct Hints {
     db: sled::Db,
 }
 
 impl Hints {
-    /// Opens the store; one that cannot be read is thrown away.
+    /// Opens the cache, discarding it if it is unreadable.
     pub(crate) fn open(path: &Path) -> Result<Self, sled::Error> {
         let open = || {
             sled::Config::new()
@@ -43,7 +45,7 @@ impl Hints {
                 .mode(sled::Mode::LowSpace)
                 .open()
         };
-        // A store that was closed a moment ago may still be locked by its last thread.
+        // A recently closed database may still be locked by its last thread.
         let patience = ConstantBuilder::default().with_delay(LOCK_PAUSE).with_max_times(100);
         let opened = open.retry(patience).when(|error| matches!(error, sled::Error::Io(_))).call();
         let db = match opened {
@@ -57,7 +59,8 @@ impl Hints {
         Ok(Self { db })
     }
 
-    /// The hints of these items, in their order, if they were made for this manifest.
+    /// Returns the cached version of each item. All are `None` if the cache belongs to another
+    /// manifest.
     pub(crate) fn load(
         &self,
         manifest: BundleId,
@@ -73,10 +76,11 @@ impl Hints {
         Ok(items.iter().map(|item| known.get(&name(&item.key)).copied()).collect())
     }
 
-    /// Notes the manifest that was acknowledged, with what changed since the one before. One batch:
-    /// hints and manifest belong together. What is there of another one, or where there was none
-    /// before, is of files as nobody knows them: it is forgotten first. Of two changes of one name the later
-    /// counts.
+    /// Atomically records the acknowledged manifest and the version changes since the manifest
+    /// `since`.
+    ///
+    /// If the cache does not belong to `since`, its entries are unreliable and are cleared first.
+    /// If a name occurs twice, the later change wins.
     pub(crate) fn note(
         &self,
         since: Option<BundleId>,
@@ -91,7 +95,7 @@ impl Hints {
         };
         changed.sort_by_key(|(name, _)| *name);
         let mut batch = sled::Batch::default();
-        // One after the other: of very many files there is no room for all of them at once.
+        // Decode one bucket at a time to limit memory use with very many files.
         for changed in changed.chunk_by(|a, b| number(a) == number(b)) {
             let number = number(&changed[0]);
             let mut bucket = self.bucket(number)?;
@@ -122,11 +126,11 @@ impl Hints {
     }
 }
 
-/// An item's, as it is noted.
+/// The cache key of an item.
 pub(crate) type Name = [u8; NAME_BYTES];
 type Bucket = BTreeMap<Name, Version>;
 
-/// What an item is noted under.
+/// Hashes an item's source and path into its cache key.
 pub(crate) fn name(item: &ItemKey) -> Name {
     let mut hash = Sha256::new();
     hash.update(item.source.as_bytes());
@@ -178,7 +182,7 @@ mod tests {
         assert_eq!(hints.load(head, &items).unwrap(), [Some(HINT), None]);
         let (other, forked) = (BundleId::from_bytes([5; 32]), BundleId::ZERO);
         assert_eq!(hints.load(forked, &items).unwrap(), [None, None]);
-        // Noted on top of another head, the old ones must not come back under the new one.
+        // Entries of another manifest must not reappear under the new one.
         hints.note(Some(other), forked, vec![(name(&items[1].key), Some(HINT))]).unwrap();
         assert_eq!(hints.load(forked, &items).unwrap(), [None, Some(HINT)]);
     }

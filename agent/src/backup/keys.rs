@@ -1,5 +1,5 @@
-//! The keys of one backup: which keyring it is sealed under, and what is due about keys before and
-//! after it. Orders of operators come with the session and with each acknowledgement.
+//! Key handling for a backup: selects the keyring, and performs key rotation before and after the
+//! run. Rotation requests arrive with the session and with each acknowledgement.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, PoisonError};
@@ -14,28 +14,29 @@ use super::engine::Engine;
 use super::previous::{Head, Previous};
 use super::run::Run;
 
-/// What operators want of this cluster's keys, as far as this agent was told.
+/// The key rotation requests for this cluster that the agent has received.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Wanted {
     pub(super) orders: v1::KeyOrders,
-    /// How many recovery keys came before the fleet's.
+    /// Number of recovery keys that preceded the fleet's current one.
     pub(super) generation: u32,
-    /// Those that the point under way is made for: what comes with its acknowledgement is the next one's.
+    /// The KEK and data key requests that the running backup fulfills. Requests that arrive with
+    /// its acknowledgement apply to the next backup.
     planned: (u64, u64),
-    /// Those that an acknowledged point fulfils, whether the fleet was told or not.
+    /// The requests fulfilled by an acknowledged backup, whether or not that has been reported.
     fulfilled: (u64, u64),
 }
 
 impl Wanted {
-    /// Whether the point under way has to bring another KEK.
+    /// Returns whether the running backup must rotate the KEK.
     const fn kek(&self) -> bool {
         self.planned.0 > self.orders.kek_done && self.planned.0 > self.fulfilled.0
     }
-    /// Whether it has to bring another data key.
+    /// Returns whether the running backup must rotate the data key.
     const fn dek(&self) -> bool {
         self.planned.1 > self.orders.dek_done && self.planned.1 > self.fulfilled.1
     }
-    /// Whether there are orders that no point was made for.
+    /// Returns whether there are requests that no backup has fulfilled.
     const fn is_open(&self) -> bool {
         let kek = self.orders.kek > self.orders.kek_done && self.orders.kek > self.fulfilled.0;
         let dek = self.orders.dek > self.orders.dek_done && self.orders.dek > self.fulfilled.1;
@@ -46,8 +47,8 @@ impl Wanted {
     }
 }
 
-/// The newest point where it cannot be opened: its keys are lost. The next one follows it all the
-/// same, with everything new.
+/// The newest backup, when its keys are lost. The next backup still succeeds it, but shares nothing
+/// with it.
 pub(super) struct Blind {
     pub(super) head: Head,
     pub(super) needs: BTreeSet<BundleId>,
@@ -58,7 +59,7 @@ impl Engine {
         work(&mut self.wanted.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// Takes in what an acknowledgement says.
+    /// Records the key requests from a coordinator's response.
     pub(super) fn note_wanted(&self, orders: Option<v1::KeyOrders>, generation: u32) {
         self.with_wanted(|wanted| {
             wanted.orders = orders.unwrap_or_default();
@@ -66,27 +67,25 @@ impl Engine {
         });
     }
 
-    /// Whether there is something to do about keys that should not wait for the next backup.
+    /// Returns whether a key change is pending that should not wait for the next backup.
     pub(super) fn keys_wanted(&self) -> bool {
-        // Changed while the point was acknowledged: it opens with the one before.
+        // If the cluster key changed during the commit, the backup still needs the previous key.
         let is_changed = self.home.store_secret().is_as_used().is_ok_and(|same| !same);
         is_changed
             || self
                 .with_wanted(|wanted| wanted.is_open() || wanted.generation > self.known_generation)
     }
 
-    /// Where another recovery key follows, the next session's answer tells which, and who signed it.
+    /// Drops the session if there is a newer recovery key. The next session response has the key
+    /// and its signer.
     pub(super) fn ask_for_recovery(&mut self) {
         if self.with_wanted(|wanted| wanted.generation) > self.known_generation {
             (self.session, self.synced) = (None, false);
         }
     }
 
-    /// Asks the fleet what is wanted of this cluster's keys, and looks at the store secret. Whether a backup
-    /// has something to do about them; before the first session there is nothing to ask.
-    ///
-    /// # Errors
-    /// When the fleet does not answer.
+    /// Polls the coordinators for key change requests and checks the cluster key. Returns whether a
+    /// backup is needed to apply a change, which is always `false` before the first session.
     pub async fn hear_of_keys(&mut self) -> Result<bool, BackupError> {
         let Some(session) = &self.session else { return Ok(false) };
         let cluster = session.cluster;
@@ -109,8 +108,8 @@ impl Engine {
         Ok(wanted)
     }
 
-    /// Before a backup: what was lost or changed by a hand is taken in, what an operator ordered is
-    /// prepared, durable before anything is sealed under it.
+    /// Runs before a backup. Detects a lost or manually replaced cluster key, and prepares a
+    /// requested new one, which is durable before anything is encrypted with it.
     pub(super) fn prepare_keys(&self) -> Result<(), BackupError> {
         let random = &*self.env.random;
         if let Some(change) = self.home.look_at_kek(random)? {
@@ -126,7 +125,7 @@ impl Engine {
         Ok(())
     }
 
-    /// After an acknowledged point: its KEK takes its place, and the fleet hears what was fulfilled.
+    /// Runs after an acknowledged backup. Installs its KEK and reports the fulfilled requests.
     pub(super) async fn settle_keys(&mut self) -> Result<(), BackupError> {
         let Some(previous) = &self.previous else { return Ok(()) };
         self.home.store_secret().settle(&previous.keyring)?;
@@ -156,7 +155,7 @@ impl Engine {
                     wanted.orders.dek_done = wanted.orders.dek_done.max(dek);
                 });
             }
-            // The next backup tells it.
+            // The next backup reports it again.
             Err(error) => tracing::warn!(%error, "cannot report a key change to the coordinators"),
         }
         Ok(())
@@ -164,13 +163,13 @@ impl Engine {
 }
 
 impl Run<'_> {
-    /// The newest point, which the next one follows.
+    /// Returns the newest backup, which is the parent of the next one.
     pub(super) fn parent<'a>(&'a self, previous: Option<&'a Previous>) -> Option<&'a Head> {
         let blind = self.session.blind.as_ref();
         previous.map(|previous| &previous.head).or_else(|| blind.map(|blind| &blind.head))
     }
 
-    /// What the newest point needs.
+    /// Returns the bundles that the newest backup needs.
     pub(super) fn parent_needs<'a>(
         &'a self,
         previous: Option<&'a Previous>,
@@ -179,8 +178,8 @@ impl Run<'_> {
         previous.map(|previous| &previous.needs).or_else(|| blind.map(|blind| &blind.needs))
     }
 
-    /// Invariant B4: the key that the wraps are under is the one that stands in its place, also when
-    /// somebody changed it while the backup was made.
+    /// Enforces invariant B4: the KEK that wraps the keys must be the one currently stored, even if
+    /// it was replaced during the backup.
     pub(super) fn require_same_kek(&self) -> Result<(), BackupError> {
         if self.engine.home.store_secret().is_as_used()? {
             Ok(())
@@ -189,7 +188,7 @@ impl Run<'_> {
         }
     }
 
-    /// Whether there has to be a new key bundle, also when no item changed.
+    /// Returns whether a new key bundle is needed even if no item changed.
     pub(super) fn keys_due(&self, previous: &Previous) -> bool {
         let sealing = self.engine.home.store_secret().sealing();
         previous.keyring.generation_of(&sealing) != Some(previous.keyring.kek_generation())
@@ -197,7 +196,8 @@ impl Run<'_> {
             || self.engine.with_wanted(|wanted| wanted.dek())
     }
 
-    /// The keyring to seal under, and whether it changed, so that a new key bundle is needed.
+    /// Returns the keyring to encrypt with, and whether it changed and so requires a new key
+    /// bundle.
     pub(super) fn keyring(
         &self,
         previous: Option<&mut Previous>,
@@ -218,7 +218,7 @@ impl Run<'_> {
         }
         let mut needed = previous.current.key_needs().deks;
         needed.extend(&previous.base.deks);
-        // Nobody else holds the keyring between backups.
+        // There is no other reference to the keyring between backups.
         let keyring = Arc::get_mut(&mut previous.keyring).ok_or(BackupError::Lost)?;
         let generation = keyring.add_kek(&sealing);
         if new_dek {

@@ -1,4 +1,5 @@
-//! Blobs that need no sealing, because the last point has them in a bundle that stays. Pure.
+//! Deduplication index of the blobs that the previous backup has in retained bundles, which need
+//! not be encrypted again. Performs no I/O.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -6,7 +7,8 @@ use std::sync::Arc;
 use bundle::{BlobId, Location, Manifest, Piece};
 use proto_types::BundleId;
 
-/// Where such blobs stand in the last point's list: there may be very many, and the list has their ids.
+/// An index into the previous backup's items. There can be very many blobs, so full IDs are looked
+/// up in the item list and not copied.
 #[derive(Default)]
 pub(crate) struct KnownBlobs {
     last: Option<Arc<Manifest>>,
@@ -14,11 +16,11 @@ pub(crate) struct KnownBlobs {
     places: Vec<Place>,
 }
 
-/// The beginning of a blob's id, the place of an item, and that of one of its pieces.
+/// A blob ID prefix, an item index and a piece index.
 type Place = (u64, u32, u32);
 
 impl KnownBlobs {
-    /// Those of a point, without the ones in these bundles.
+    /// Indexes a backup's blobs, except those in the `except` bundles.
     pub(crate) fn of(last: Arc<Manifest>, except: &BTreeSet<BundleId>) -> Self {
         let id_of = |piece: &Piece| match piece {
             Piece::Blob { id, location: Location::Config { bundle, .. }, .. } => {
@@ -33,7 +35,7 @@ impl KnownBlobs {
         }
         places.sort_unstable();
         let mut known = Self { last: Some(last), places: Vec::new() };
-        // Many files may be equal: each blob once, where it stands last.
+        // Many files can be identical. Keep only the last occurrence of each blob.
         places.dedup_by(|later, kept| {
             let is_same = later.0 == kept.0 && known.id(*later) == known.id(*kept);
             if is_same {
@@ -45,7 +47,7 @@ impl KnownBlobs {
         known
     }
 
-    /// A blob's piece, if it is known.
+    /// Returns the piece for a blob, if it is known.
     pub(crate) fn get(&self, id: BlobId) -> Option<Piece> {
         let begin = beginning(id);
         let from = self.places.partition_point(|(at, ..)| *at < begin);
@@ -82,7 +84,7 @@ mod tests {
     const A: BundleId = BundleId::from_bytes([0xa; 32]);
     const B: BundleId = BundleId::from_bytes([0xb; 32]);
 
-    /// Ids that begin alike.
+    /// Returns IDs that share a prefix.
     fn id(number: u8) -> BlobId {
         let mut bytes = [3; BlobId::LEN];
         bytes[BlobId::LEN - 1] = number;

@@ -80,7 +80,8 @@ impl LossDetector {
         Self { path, ledger, is_saved: true, is_upgrade, refreshed_millis: None }
     }
 
-    /// For each source whose last step was part of a mass deletion: the backup and item count from before it.
+    /// Returns, for each source whose last step was part of a mass deletion, the backup and item
+    /// count from before the deletion.
     pub(super) fn before_deletions(&self) -> BTreeMap<String, (u64, u64)> {
         let sources = self.ledger.sources.iter();
         sources

@@ -1,7 +1,8 @@
-//! When keys are lost. A signing key is taken out of the newest key bundle again; where the KEK
-//! that opens the newest point is unknown, or the fleet came back without the point's files, the
-//! cluster begins a new lineage: a full point under new keys, which follows the one nobody here can
-//! open.
+//! Recovery from lost keys.
+//!
+//! A lost signing key is recovered from the newest key bundle. If the KEK of the newest backup is
+//! unknown, or the coordinators were restored without that backup's files, the cluster starts a new
+//! lineage: a full backup with new keys that succeeds the undecryptable one.
 
 use std::collections::BTreeSet;
 
@@ -22,13 +23,13 @@ fn is_wrong_kek(error: &BackupError) -> bool {
     matches!(error, BackupError::Open { source, .. } if matches!(**source, OpenError::WrongKek(_)))
 }
 
-/// Whether the fleet came back without what opens this point. An old disk may bring it yet; a backup does not
-/// wait for that.
+/// Returns whether the coordinators were restored without the bundles needed to decrypt this
+/// backup. An old disk may still supply them, but backups do not wait for that.
 fn is_absent(error: &BackupError, point: &v1::Point) -> bool {
     point.absent_bundles > 0 && error.code() == Code::BundleNotFound
 }
 
-/// The bundles that a point needs, as the fleet has them.
+/// Returns the bundles that a backup needs, as listed by the coordinators.
 pub(super) fn listed_bundles(point: &v1::Point) -> Result<BTreeSet<BundleId>, BackupError> {
     let ids = point.bundles.iter().map(|info| BundleId::from_slice(&info.bundle_id));
     ids.collect::<Result<_, _>>()
@@ -36,7 +37,7 @@ pub(super) fn listed_bundles(point: &v1::Point) -> Result<BTreeSet<BundleId>, Ba
 }
 
 impl Engine {
-    /// Opens the newest point, or begins anew behind it.
+    /// Decrypts the newest backup, or starts a new lineage after it.
     pub(super) async fn open_or_begin_anew(
         &mut self,
         head: Option<&v1::Point>,
@@ -61,7 +62,8 @@ impl Engine {
             match self.open_previous(point).await {
                 Ok(previous) => return Ok(Some(previous)),
                 Err(error) if is_wrong_kek(&error) => self.begin_lineage().await?,
-                // Missing files are reported as `bundles-absent`. They are no loss of keys.
+                // Missing files are reported as `bundles-absent`, and do not mean that keys were
+                // lost.
                 Err(error) if is_absent(&error, point) => {
                     match self.opens_newest_intact_backup().await? {
                         true => self.register_lineage().await?,
@@ -71,7 +73,7 @@ impl Engine {
                 Err(error) => return Err(error),
             }
         }
-        // With the signing key found again the point may open after all.
+        // The backup may be decryptable now that the signing key is recovered.
         let session = self.session.as_ref().ok_or(BackupError::Lost)?;
         if point.lineage == session.lineage {
             return self.open_previous(point).await.map(Some);
@@ -82,7 +84,7 @@ impl Engine {
         Ok(None)
     }
 
-    /// Takes the cluster's signing key out of its newest key bundle.
+    /// Recovers the cluster's signing key from its newest key bundle.
     async fn find_signing_key(
         &self,
         point: &v1::Point,
@@ -116,7 +118,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Whether the cluster key decrypts the newest backup that has all its bundles, if there is one.
+    /// Returns whether the cluster key decrypts the newest backup that has all its bundles, or
+    /// `true` if there is none.
     async fn opens_newest_intact_backup(&self) -> Result<bool, BackupError> {
         let session = self.session.as_ref().ok_or(BackupError::Lost)?;
         let cluster_name = self.config.cluster.clone();
@@ -185,8 +188,8 @@ impl Engine {
         Ok(())
     }
 
-    /// The fleet's recovery key: the pinned one, or one that the pinned one named by its signature,
-    /// however many steps away (invariant K3).
+    /// Accepts the fleet's recovery key if it is the pinned key, or a chain of signatures leads to
+    /// it from the pinned key (invariant K3).
     pub(super) fn follow_recovery(
         &mut self,
         fleet: FleetId,

@@ -1,6 +1,8 @@
-//! Notes on the disk which points the fleet acknowledged, to tell an older state from it later
-//! (invariant K3). The fleet has the points; what is noted late is only noticed late if it goes
-//! missing. So one note is written at once, and of a storm of them at most one in ten seconds.
+//! Records on disk the newest backup that the coordinators acknowledged, for rollback detection
+//! (invariant K3).
+//!
+//! The coordinators store the backups, so a late write only delays the detection of a missing one.
+//! The first write is therefore immediate, and a burst is throttled to one write every ten seconds.
 
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -13,20 +15,20 @@ use tokio_util::sync::CancellationToken;
 use super::BackupError;
 use crate::heads::{KnownHeads, SeenHead};
 
-/// From one write to the next at least.
+/// Minimum interval between writes.
 const PAUSE: Duration = Duration::from_secs(10);
 
-/// The newest acknowledged points, in memory and, a little later, on the disk.
+/// The newest acknowledged backups, kept in memory and written to disk with a short delay.
 pub(super) struct Notebook {
     env: Env,
     pause: Duration,
     heads: Arc<Mutex<KnownHeads>>,
-    /// When the last write began, in elapsed milliseconds.
+    /// Start time of the last write, in elapsed milliseconds.
     written_ms: Option<u64>,
     later: Option<Later>,
 }
 
-/// A write that waits for its time.
+/// A deferred write.
 struct Later {
     now: CancellationToken,
     done: oneshot::Receiver<()>,
@@ -47,17 +49,17 @@ impl Notebook {
         }
     }
 
-    /// The newest point of a cluster that was acknowledged.
+    /// Returns a cluster's newest acknowledged backup.
     pub(super) fn seen(&self, cluster: ClusterId) -> Option<SeenHead> {
         lock(&self.heads).cluster(cluster).and_then(|known| known.head)
     }
 
-    /// Everything noted.
+    /// Returns all recorded backups.
     pub(super) fn heads(&self) -> KnownHeads {
         lock(&self.heads).clone()
     }
 
-    /// Notes a point.
+    /// Records an acknowledged backup.
     pub(super) async fn note(
         &mut self,
         fleet: FleetId,
@@ -84,7 +86,7 @@ impl Notebook {
         self.env.spawn.task(
             "note-heads",
             Box::pin(async move {
-                // At once when somebody closes the book.
+                // Closing the journal ends the wait early.
                 let _ = tokio::time::timeout(wait, now.cancelled()).await;
                 write(&env, &heads).await;
                 let _ = ended.send(());
@@ -92,31 +94,31 @@ impl Notebook {
         );
     }
 
-    /// Whether a write that will hold everything noted so far is still to come.
+    /// Returns whether a deferred write is pending. It will include everything recorded so far.
     fn is_waiting(&mut self) -> bool {
         let Some(later) = &mut self.later else { return false };
         matches!(later.done.try_recv(), Err(oneshot::error::TryRecvError::Empty))
     }
 
-    /// Writes what waits.
+    /// Flushes the deferred write.
     pub(super) async fn close(&mut self) {
         if let Some(later) = self.later.take() {
             later.now.cancel();
-            // An error is that it was written before.
+            // An error means that the write had already finished.
             let _ = later.done.await;
         }
     }
 }
 
 async fn write(env: &Env, heads: &Arc<Mutex<KnownHeads>>) {
-    // Not under the lock: a note must not wait for a disk.
+    // Write outside the lock, so that recording never waits for the disk.
     let mut snapshot = lock(heads).clone();
     let written = env
         .blocking("note-heads", move || snapshot.save())
         .await
         .map_err(BackupError::from)
         .and_then(|written| written.map_err(BackupError::from));
-    // The point is committed; what is lost is the means to notice that it went missing.
+    // The backup is committed. Only the ability to detect its loss is affected.
     if let Err(error) = written {
         tracing::warn!(%error, "cannot record the acknowledged backup");
     }
@@ -141,7 +143,7 @@ mod tests {
         }
     }
 
-    /// A clock that stands still.
+    /// A clock that never advances.
     struct Still;
 
     impl Clock for Still {

@@ -1,6 +1,7 @@
-//! What the agent knows of the newest point: its keys, its items, where their blobs are. Opened
-//! from sealed copies beside the agent, or fetched from the fleet when they are not there: the
-//! agent may lose everything but its KEK and signing key.
+//! Loads the newest backup's keys, items and blob locations.
+//!
+//! The encrypted bundles come from the local cache, or from the coordinators if they are not
+//! cached. The agent can therefore lose everything except its KEK and signing key.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,7 +19,7 @@ use crate::home::Home;
 use crate::point_store::{FleetPointStore, PointSelector, PointStore, read_small};
 use crate::sources::Version;
 
-/// The newest acknowledged point.
+/// Identifies the newest acknowledged backup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Head {
     pub(crate) sequence: Sequence,
@@ -40,24 +41,26 @@ impl Head {
     }
 }
 
-/// The newest point, opened.
+/// The newest backup, decrypted.
 pub(crate) struct Previous {
     pub(crate) head: Head,
     pub(crate) keyring: Arc<Keyring>,
-    /// The recovery key that its wraps are sealed to.
+    /// The recovery key for which its keys are wrapped.
     pub(crate) recovery: KeyFingerprint,
     pub(crate) base: Base,
-    /// All items of the point. Nobody else keeps this: the next point's list is made out of it.
+    /// All items of the backup. This is the only long-lived reference, because the next backup's
+    /// list is built from it in place.
     pub(crate) current: Arc<Manifest>,
-    /// The version of each item of `current`, where that is known.
+    /// The cached version of each item in `current`, if known.
     pub(crate) hints: Vec<Option<Version>>,
-    /// Every bundle the point needs.
+    /// Every bundle that the backup needs.
     pub(crate) needs: BTreeSet<BundleId>,
-    /// Whether the fleet lacks some of them: it was restored from a snapshot without them.
+    /// Whether the coordinators lack some of those bundles, because they were restored from a
+    /// snapshot without them.
     pub(crate) is_absent: bool,
 }
 
-/// Where sealed bundles of the newest point are read.
+/// Loads the encrypted bundles of the newest backup.
 pub(crate) struct Shelf<'a> {
     pub(crate) home: &'a Home,
     pub(crate) client: &'a Arc<FleetClient>,
@@ -67,12 +70,13 @@ pub(crate) struct Shelf<'a> {
 }
 
 impl Shelf<'_> {
-    /// What everything of this cluster must be.
+    /// Returns the fleet, cluster and signer that every bundle of this cluster must match.
     pub(crate) fn expect(&self) -> Expect {
         Expect::of(self.fleet, self.cluster).signed_by(self.home.signing_key().public())
     }
 
-    /// A sealed bundle of the head: the copy beside the agent, if it is whole, or the fleet's.
+    /// Returns an encrypted bundle of `head`: the cached copy if it is intact, otherwise the
+    /// coordinators' copy.
     pub(crate) async fn sealed(
         &self,
         head: &Head,
@@ -99,7 +103,7 @@ impl Shelf<'_> {
             store.end().await;
             Ok::<_, BackupError>(bytes?)
         };
-        // A task of its own: its lease ends also where whoever waits for the bytes is gone.
+        // Use a separate task, so that the read lease is released even if the caller is canceled.
         env.spawn.task(
             "fetch-bundle",
             Box::pin(async move {
@@ -109,7 +113,8 @@ impl Shelf<'_> {
         let bytes = bytes.await.map_err(|_| BackupError::Lost)??;
         let path = self.home.bundle(id);
         let copy = bytes.clone();
-        // Opening checks the bytes; a copy that could not be kept is fetched again next time.
+        // Decryption verifies the bytes. A copy that could not be cached is fetched again next
+        // time.
         let kept = env.blocking("cache a bundle", move || std::fs::write(path, copy)).await?;
         if let Err(error) = kept {
             tracing::warn!(%error, "cannot cache a downloaded bundle");
@@ -117,7 +122,7 @@ impl Shelf<'_> {
         Ok(bytes)
     }
 
-    /// Opens the newest point.
+    /// Decrypts the newest backup.
     pub(crate) async fn open(&self, head: Head) -> Result<Previous, BackupError> {
         let expect = self.expect();
         let wraps = self.sealed(&head, head.wraps, BundleKind::Wraps).await?;
@@ -159,7 +164,7 @@ impl Shelf<'_> {
 }
 
 impl Previous {
-    /// It as it is remembered, to be compared with what is offered later.
+    /// Returns the record of this backup that is kept for rollback detection.
     pub(crate) fn seen(&self) -> SeenHead {
         SeenHead {
             sequence: self.head.sequence,
@@ -169,7 +174,7 @@ impl Previous {
         }
     }
 
-    /// The place of a source's item among `current`'s.
+    /// Returns the index of a source's item in `current`.
     pub(crate) fn place_of(&self, source: &str, path: &[u8]) -> Option<usize> {
         let of = |item: &bundle::Item| {
             (item.key.source.as_str(), item.key.path.as_slice()).cmp(&(source, path))
@@ -177,7 +182,7 @@ impl Previous {
         self.current.items.binary_search_by(of).ok()
     }
 
-    /// The config bundles that the point needs.
+    /// Returns the config bundles that the backup needs.
     pub(crate) fn config_bundles(&self) -> BTreeSet<BundleId> {
         let head = &self.head;
         let others = [head.manifest, head.key_bundle, head.wraps, self.base.id];
@@ -191,8 +196,8 @@ fn of_file(id: BundleId, opened: &OpenedManifest) -> Base {
     Base { metadata: opened.manifest.metadata.clone(), ..base }
 }
 
-/// Every bundle that a point needs: its three own files, its base, and the config bundles of
-/// both lists.
+/// Returns every bundle that a backup needs: its own three files, its base manifest, and the config
+/// bundles of both manifests.
 pub(crate) fn needs_of(
     head: &Head,
     base: &Base,

@@ -1,5 +1,5 @@
-//! After the fleet's recovery key was followed by another: every older key bundle of this cluster gets
-//! wraps for the new one. No data moves, and the key bundle stays the same.
+//! Rewraps the cluster's older key bundles for a new recovery key after it is rotated. No backup
+//! data is moved, and the key bundles do not change.
 
 use bundle::{Expect, Identity, Kek, OpenError};
 use bytes::Bytes;
@@ -12,7 +12,7 @@ use super::{BackupError, opening};
 use crate::point_store::{FleetPointStore, PointSelector, PointStore, read_small};
 
 impl Engine {
-    /// Renews what is owed; what fails is tried again after the next backup.
+    /// Rewraps all key bundles that need it. Failures are retried after the next backup.
     pub(super) async fn renew_wraps(&mut self) {
         let owed = match self.owed().await {
             Ok(owed) => owed,
@@ -34,13 +34,14 @@ impl Engine {
                 "cannot rewrap keys for the new recovery key"
             );
             is_left = true;
-            // Somebody reads them, for as long as he likes: backups do not wait for each of the rest.
+            // A reader can hold the bundles indefinitely. Stop, so that backups do not wait for
+            // each remaining one.
             if error.code() == Code::Busy {
                 break;
             }
         }
         if !owed.is_empty() {
-            // The newest point's wraps may be others now.
+            // The newest backup's wrapped keys may have been replaced.
             self.forget_previous();
         }
         self.owes_wraps = is_left;
@@ -64,7 +65,7 @@ impl Engine {
         let info = store.point().clone();
         let wraps = read_small(&store, info.wraps, BundleKind::Wraps).await;
         let keys = read_small(&store, info.key_bundle, BundleKind::Key).await;
-        // Given up before the new file comes: it may not replace what somebody reads.
+        // Release the read lease first, because a file that is being read cannot be replaced.
         store.end().await;
         let (wraps, keys) = (wraps?, keys?);
         let expect = Expect::of(session.fleet, session.cluster);
@@ -105,7 +106,8 @@ impl Engine {
         Ok(())
     }
 
-    /// Opens wraps of an older point: under a KEK of now, or one that the newest keyring remembers.
+    /// Decrypts an older backup's wrapped keys with a current KEK or a former one from the newest
+    /// keyring.
     fn open_older(
         &self,
         wraps: &[u8],

@@ -1,4 +1,4 @@
-//! What the fleet hears of the sources after each backup, and the call that says it.
+//! Reports findings about the sources to the coordinators after each backup.
 
 use proto::ApiError;
 use proto::fleet_client::FleetClient;
@@ -10,7 +10,7 @@ use super::engine::Engine;
 use super::findings::{self, Troubles};
 
 impl Engine {
-    /// Raises and clears findings when they differ from those last reported.
+    /// Raises and clears findings if they differ from the last report.
     pub(super) async fn report(&mut self, mut troubles: Troubles) {
         for (trouble, count) in std::mem::take(&mut self.untold) {
             troubles.entry(trouble).or_insert(count);
@@ -23,7 +23,8 @@ impl Engine {
         let sources: Vec<String> = self.config.sources.iter().map(|s| s.name.clone()).collect();
         let (mut raise, mut clear) = findings::report(&now.0, now.1, &sources);
         raise.extend(notices.iter().map(|notice| notice.finding()));
-        // Of a report whose answer is lost, some may stand; and some of sources that the config no longer has.
+        // Findings may still be open from a report whose response was lost, or for sources that
+        // were removed from the config.
         let asked = match self.reported.take() {
             Some(_) => Ok(None),
             None => self.standing().await,
@@ -39,10 +40,10 @@ impl Engine {
             Ok(()) => {
                 self.home.clear_notices();
                 self.reported = Some((now.0, None));
-                // Told once: when it is cleared, only a new one raises it again.
+                // Report it only once. After it is cleared, only a new rollback raises it again.
                 self.rolled_back = None;
             }
-            // The point is committed; the next backup tells again.
+            // The backup is committed. The next one retries the report.
             Err(error) => {
                 tracing::warn!(%error, "cannot report findings");
                 self.untold = findings::seen_once(now.0);
@@ -64,7 +65,7 @@ impl Engine {
         }
     }
 
-    /// Raises and clears findings, as the active agent.
+    /// Raises and clears findings as the active agent.
     pub(crate) async fn tell(
         &self,
         raise: Vec<v1::Finding>,
@@ -74,8 +75,8 @@ impl Engine {
     }
 }
 
-/// Raises and clears findings as the agent of an epoch. Without any it is a question: whether this is
-/// still the active agent (invariant E1).
+/// Raises and clears findings as the agent of `epoch`. With no findings, this only checks that the
+/// agent is still the active one (invariant E1).
 pub(crate) async fn tell(
     client: &FleetClient,
     epoch: Epoch,

@@ -1,5 +1,5 @@
-//! The steps of one backup, in order: list, compare, decide, read and seal, make the small files,
-//! send and commit. The last two are in `files` and `commit`.
+//! The steps of one backup, in order: list, compare, choose the manifest type, read and encrypt,
+//! build the small files, upload and commit. The last steps are in `files` and `commit`.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -28,7 +28,7 @@ use crate::sources::{
 };
 use crate::upload::UploadFile;
 
-/// One backup.
+/// One backup run.
 pub(super) struct Run<'a> {
     pub(super) engine: &'a Engine,
     pub(super) session: &'a Session,
@@ -38,10 +38,11 @@ pub(super) struct Run<'a> {
     pub(super) started: LogTime,
 }
 
-/// A source compared with the last point, and what could not be listed; or why it cannot be read.
+/// A source, its comparison with the previous backup and its listing issues, or the reason why it
+/// cannot be read.
 type Surveyed = Result<(Arc<dyn Source>, Survey, Paths), SourceError>;
 
-/// Closes sources however their backup ends, also where it is dropped while they are read.
+/// Closes the sources however the backup ends, including cancellation during a read.
 struct Closer(Vec<Arc<dyn Source>>);
 
 impl Drop for Closer {
@@ -50,30 +51,30 @@ impl Drop for Closer {
     }
 }
 
-/// What a backup ends in.
+/// The result of a successful backup run.
 pub(super) struct Outcome {
-    /// The acknowledged point.
+    /// The acknowledged backup.
     pub(super) point: v1::Point,
-    /// What is known of it.
+    /// The decrypted state of that backup, which the next run builds on.
     pub(super) previous: Previous,
-    /// What was in the way.
+    /// Issues that occurred.
     pub(super) troubles: Troubles,
-    /// Whether something that was there all the time is not in the point.
+    /// Whether the backup missed an item that existed throughout the run.
     pub(super) has_missed: bool,
     /// Why sources could not be read, for local output only (invariant K1).
     pub(super) read_failures: Vec<String>,
-    /// `None`: this machine has all that it needs.
+    /// The pending cache update, or `None` if the local cache is current.
     pub(super) keep: Option<Keep>,
     /// `None` for an unchanged backup, and for one without a readable predecessor.
     pub(super) change: Option<CommittedChange>,
 }
 
-/// Keeps sealed files and hints on this machine: without them the next backup fetches and reads more.
-/// Blocking, and to be done before the spool goes.
+/// Caches the encrypted files and item versions locally. Without them, the next backup downloads
+/// and reads more. Blocking, and must run before the spool is deleted.
 pub(super) type Keep = Box<dyn FnOnce() + Send>;
 
 impl Run<'_> {
-    /// Counts troubles for the fleet, and lists their paths for this machine's owner.
+    /// Counts issues for the findings, and lists their paths in a local file.
     fn note(
         &self,
         troubles: &mut Troubles,
@@ -96,7 +97,7 @@ impl Run<'_> {
                 "some items were not backed up correctly; see the list file"
             );
         }
-        // Backups of changes follow each other within seconds.
+        // Change-triggered backups can run seconds apart, so they do not repeat this warning.
         for (_, pattern) in patterns.into_iter().filter(|_| !self.request.changes_only) {
             let pattern = crate::shown::plain(&String::from_utf8_lossy(pattern));
             tracing::warn!(source, pattern, "a pattern in the config matches nothing");
@@ -116,7 +117,7 @@ impl Run<'_> {
         Ok(failures)
     }
 
-    /// From listing to acknowledgement.
+    /// Runs the backup from listing to acknowledgement.
     pub(super) async fn run(&self, previous: Option<Previous>) -> Result<Outcome, BackupError> {
         self.progress.on(ProgressEvent::begin(Phase::Scanning));
         self.engine.home.clear_skipped()?;
@@ -155,18 +156,20 @@ impl Run<'_> {
             let point = self.commit_unchanged(known).await?;
             return self.acknowledge_unchanged(previous, Changes::default(), point, troubles);
         }
-        // On the heap: most backups do not come here, and each future around it would be as much larger.
+        // Boxed, because most backups do not get here and every enclosing future would grow by its
+        // size.
         Box::pin(self.changed(sources, surveys, troubles, previous)).await
     }
 
-    /// What was said of a source that is as the last point has it.
+    /// Copies the previously reported issues of a source that is carried over.
     fn recall(&self, troubles: &mut Troubles, source: &str) {
         let told = self.engine.reported.iter().flat_map(|(told, _)| told);
         let of_source = told.filter(|((of, _), _)| of == source);
         troubles.extend(of_source.map(|(trouble, count)| (trouble.clone(), *count)));
     }
 
-    /// Lists every source and compares it with the last point; what is wrong with one says nothing of the others.
+    /// Lists every source and compares it with the previous backup. A failure of one source does
+    /// not affect the others.
     async fn survey(&self, previous: Option<Arc<Previous>>) -> Result<Vec<Surveyed>, BackupError> {
         let config = &self.engine.config;
         let (configs, state_dir) = (config.sources.clone(), config.state_dir.clone());
@@ -211,7 +214,7 @@ impl Run<'_> {
         Ok(self.engine.env.blocking("list sources", surveying).await?)
     }
 
-    /// What the last point holds of a source that cannot be read now, and why it is so.
+    /// Records why a source cannot be read, and carries over its items from the previous backup.
     fn carry_over(
         &self,
         error: &SourceError,
@@ -237,7 +240,7 @@ impl Run<'_> {
         let full = self.decide(&surveys, previous.as_ref());
         let repacked = self.choose_repacked(&mut surveys, previous.as_ref(), full).await?;
         let (keyring, rotated) = self.keyring(previous.as_mut())?;
-        // The last key bundle is nowhere either, for all that is known.
+        // The previous key bundle may be missing too.
         let rotated = rotated || previous.as_ref().is_some_and(|previous| previous.is_absent);
         let identity = self.identity(previous.as_ref());
         let known = match &previous {
@@ -289,7 +292,7 @@ impl Run<'_> {
             && changes.is_same_list()
             && proofs == known.current.proofs
         {
-            // Stamps moved and nothing else: those are worth remembering.
+            // Only the item versions changed, and those are worth caching.
             let point = self.commit_unchanged(known).await?;
             let outcome = self.acknowledge_unchanged(previous, changes, point, troubles)?;
             return Ok(Outcome { read_failures, ..outcome });
@@ -304,11 +307,12 @@ impl Run<'_> {
             spool: &self.spool,
         };
         let secrets = std::mem::take(&mut output.secrets);
-        // What was read of a source that was lost later is in no item.
+        // No item refers to data read from a source that later became unreachable.
         let config = output.bundle.take().filter(|(sealed, _)| changes.needs(sealed.id));
         let config = config.map(|(sealed, path)| UploadFile { path, sealed });
         let metadata = files::metadata(&surveys);
-        // An upload may take long, and with very many items these are large.
+        // Free these before the upload, which may be slow, because they are large with very many
+        // items.
         drop((output, surveys));
         let (known, full) = (previous.as_ref(), full.is_some());
         let making =
@@ -318,7 +322,7 @@ impl Run<'_> {
         Ok(Outcome { has_missed, read_failures, ..outcome })
     }
 
-    /// Asks each source whether what was read is what it is taken for. Says whether another backup is owed.
+    /// Has each source verify the data that was read. Returns whether a follow-up backup is needed.
     async fn prove(
         &self,
         sources: &[Arc<dyn Source>],
@@ -361,7 +365,7 @@ impl Run<'_> {
         reason
     }
 
-    /// Which bundles a full manifest repacks; what is in them will be read again.
+    /// Selects the bundles that a full manifest repacks, and marks their items for rereading.
     async fn choose_repacked(
         &self,
         surveys: &mut [Survey],
@@ -382,7 +386,7 @@ impl Run<'_> {
         Ok(repacked)
     }
 
-    /// Lengths of the config bundles that the last point needs, as the fleet stores them.
+    /// Returns the stored sizes of the config bundles that the previous backup needs.
     async fn bundle_sizes(
         &self,
         previous: &Previous,
@@ -409,7 +413,7 @@ impl Run<'_> {
         Ok(sizes.collect())
     }
 
-    /// The number of the point that follows.
+    /// Returns the sequence number of the next backup.
     pub(super) fn next_sequence(&self, previous: Option<&Previous>) -> Sequence {
         let next = previous.map_or(Sequence::new(1), |previous| previous.head.sequence.next());
         next.max(self.session.next_sequence)

@@ -1,6 +1,8 @@
-//! Reading and sealing: one thread reads files, up to two seal, and one writes the bundle. What is in
-//! flight is bounded, so memory does not grow with files or their number. Runs as one blocking
-//! job; knows nothing of the fleet.
+//! The read-and-encrypt pipeline: one thread reads files, up to two encrypt, and one writes the
+//! bundle.
+//!
+//! The data in flight is bounded, so memory use does not grow with the size or number of files. The
+//! pipeline runs as one blocking job and does not contact the coordinators.
 
 use std::collections::hash_map::Entry::{Occupied, Vacant};
 use std::collections::{BTreeMap, BTreeSet, HashMap};
@@ -25,57 +27,58 @@ use super::known_blobs::KnownBlobs;
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::sources::{Entry, PieceData, Place, ReadError, Source, Trouble, Troubles};
 
-/// Plaintext of one batch.
+/// Plaintext size at which a batch is dispatched.
 const BATCH_BYTES: usize = 2 << 20;
-/// Blobs of one batch, for small files.
+/// Maximum number of blobs per batch, which matters for small files.
 const BATCH_BLOBS: usize = 256;
-/// Batches that are sealed or wait for it: with plaintext and sealed bytes some 20 MiB.
+/// Maximum number of batches being encrypted or queued: about 20 MiB of plaintext and ciphertext.
 const BATCHES_IN_FLIGHT: usize = 4;
-/// A file that changes while it is read is read so often.
+/// Maximum number of read attempts for a file that keeps changing.
 const READS_MAX: u8 = 3;
-/// No value under a vendor's fixed key is longer than this, sealed and written as text.
+/// Maximum length of a value encrypted with a vendor's hard-coded key, in its text encoding.
 const SEAM_BYTES: usize = 16 << 10;
-/// Of one point's secrets: they are held in memory and fetched with every restore. What is beyond goes padded into
-/// the config bundle.
+/// Maximum size of one backup's secrets, which are held in memory and fetched with every restore.
+/// The excess is stored, padded, in the config bundle.
 pub(crate) const SECRET_BYTES_MAX: u64 = 64 << 20;
 
-/// A source, and which of its entries are read.
+/// A source and the entries to read from it.
 pub(crate) type ToRead = (Arc<dyn Source>, Vec<Entry>);
 
-/// What sealing needs.
+/// Inputs of the encryption pipeline.
 pub(crate) struct SealInput {
-    /// The config bundle's.
+    /// Format of the config bundle.
     pub(crate) format: BundleFormat,
     pub(crate) env: Env,
     pub(crate) keyring: Arc<Keyring>,
     pub(crate) identity: Identity,
     pub(crate) known: Arc<KnownBlobs>,
-    /// Where the bundle is written, if anything has to be.
+    /// Path of the bundle file, which is created only if needed.
     pub(crate) spool: PathBuf,
     pub(crate) progress: Arc<dyn Progress>,
-    /// Bytes that are to be read, as listed.
+    /// Total bytes to read, according to the listing.
     pub(crate) bytes_total: u64,
-    /// How many bytes of what is read the key bundle has room for. `None`: there is none, and secret content goes
-    /// padded into the config bundle.
+    /// Bytes still available in the key bundle. `None` means that there is no key bundle, and
+    /// secret content is stored, padded, in the config bundle.
     pub(crate) secret_room: Option<u64>,
 }
 
-/// What sealing made.
+/// Output of the encryption pipeline.
 pub(crate) struct SealOutput {
-    /// The finished config bundle with its file; none when nothing new was to be sealed.
+    /// The finished config bundle and its path, or `None` if there was nothing new to encrypt.
     pub(crate) bundle: Option<(SealedBundle, PathBuf)>,
-    /// Per source, in the order given: what was read.
+    /// The items read from each source, in input order.
     pub(crate) harvests: Vec<Harvest>,
-    /// Per source: what could not be read.
+    /// The read issues of each source.
     pub(crate) troubles: Vec<Troubles>,
-    /// Per source: whether it stopped answering, so that nothing of it counts.
+    /// Whether each source became unreachable, in which case its results are discarded.
     pub(crate) lost: Vec<bool>,
     /// The secrets that were read.
     pub(crate) secrets: Secrets,
 }
 
-/// The blobs that this backup seals, each once: by half of their ids, which are HMACs, so that no two share it.
-/// With their numbers in the config bundle, as soon as they stand there.
+/// The blobs that this backup encrypts, so that each is encrypted only once. The key is half of the
+/// blob ID, which is an HMAC and so does not collide. The value is the blob's number in the config
+/// bundle, once it is appended.
 type Claims = Mutex<HashMap<[u8; 16], Option<NonZeroU32>>>;
 
 fn half(id: BlobId) -> [u8; 16] {
@@ -87,7 +90,7 @@ fn lock(claims: &Claims) -> MutexGuard<'_, HashMap<[u8; 16], Option<NonZeroU32>>
     claims.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// Reads and seals the given entries of each source.
+/// Reads and encrypts the given entries of each source.
 pub(crate) fn seal(input: &SealInput, sources: Vec<ToRead>) -> Result<SealOutput, BackupError> {
     std::thread::scope(|scope| {
         let mut line = Line::new(scope, input, &sources);
@@ -98,7 +101,8 @@ pub(crate) fn seal(input: &SealInput, sources: Vec<ToRead>) -> Result<SealOutput
                 if line.lost[index] {
                     break;
                 }
-                // There may be very many, and each is an item by now.
+                // Release memory along the way. There can be very many entries, and each one read
+                // is now an item.
                 if entries.len() < entries.capacity() / 2 {
                     entries.shrink_to_fit();
                 }
@@ -117,11 +121,11 @@ struct Job {
 struct Done {
     slot: Slot,
     id: BlobId,
-    /// `None`: known, or sealed by another job.
+    /// `None` if the blob is already stored or another job encrypts it.
     sealed: Option<SealedBlob>,
 }
 
-/// What becomes of one piece of a source.
+/// The parts into which one source piece is split, with their destinations.
 type Parts = [Option<(PieceData, Place)>; 2];
 
 type Batch = (u64, Result<Vec<Done>, bundle::SealError>);
@@ -137,18 +141,18 @@ struct Line<'scope, 'env> {
     secret_bytes: u64,
     batch: Vec<Job>,
     batch_bytes: usize,
-    /// Number of the batch to be sent next.
+    /// Number of the next batch to dispatch.
     next_batch: u64,
-    /// Number of the batch to be appended next: neighbours in the tree stay neighbours in the
-    /// bundle, which makes restoring a directory few reads.
+    /// Number of the next batch to append. Keeping the order keeps neighboring files adjacent in
+    /// the bundle, so that restoring a directory takes few reads.
     next_append: u64,
     early: BTreeMap<u64, Vec<Done>>,
     claims: Arc<Claims>,
-    /// How many blobs were handed to the writer.
+    /// Number of blobs passed to the writer.
     sealed: u32,
     sender: SyncSender<Batch>,
     receiver: Receiver<Batch>,
-    /// `None` as long as there is nothing to write.
+    /// `None` until there is something to write.
     writer: Option<BundleWriter<'scope>>,
     event: ProgressEvent,
 }
@@ -190,7 +194,7 @@ impl<'scope, 'env> Line<'scope, 'env> {
         if let Err(error) = result {
             self.harvests[index].miss(item);
             match error {
-                // Then the others that belong to it are as the last point has them.
+                // The rest of its atomic group then keeps the previous backup's content.
                 ReadError::Vanished if entry.bond.is_some() => {
                     self.trouble(index, Trouble::UNREADABLE, &entry);
                 }
@@ -211,8 +215,8 @@ impl<'scope, 'env> Line<'scope, 'env> {
         self.troubles[index].push((trouble, entry.path.clone()));
     }
 
-    /// Reads one entry, again if it changes meanwhile. The inner error is of the entry, the outer
-    /// one ends the backup.
+    /// Reads one entry, retrying if it changes during the read. The inner error affects only the
+    /// entry, and the outer one aborts the backup.
     fn read_entry(
         &mut self,
         source_index: usize,
@@ -220,7 +224,8 @@ impl<'scope, 'env> Line<'scope, 'env> {
         source: &dyn Source,
         entry: &Entry,
     ) -> Result<Result<(), ReadError>, BackupError> {
-        // Pieces that hold part of a value under a fixed key, which was seen only with its other part.
+        // Pieces that hold part of a fixed-key value, which was detected only across the piece
+        // boundary.
         let mut cut = BTreeSet::new();
         let mut is_told = false;
         for reading in 1..=READS_MAX {
@@ -229,7 +234,8 @@ impl<'scope, 'env> Line<'scope, 'env> {
                 Err(error) => return Ok(Err(error)),
             };
             self.harvests[source_index].begin_reading(item, reading);
-            // The number of the source's piece, and of the item's: a secret may be cut once more.
+            // Piece numbers in the source and in the item. They can differ, because a secret piece
+            // may be split.
             let (mut piece, mut taken) = (0, 0);
             let (mut under_fixed_key, mut before) = (false, Zeroizing::default());
             let cut_before = cut.len();
@@ -280,7 +286,8 @@ impl<'scope, 'env> Line<'scope, 'env> {
                 self.trouble(source_index, trouble, entry);
             }
             self.harvests[source_index].end_reading(item, end);
-            // What was cut anew was taken for what the source said it is.
+            // Read again if a value was newly found across a boundary, because its first piece was
+            // not stored as a secret.
             if !has_changed && (cut.len() == cut_before || reading == READS_MAX) {
                 return Ok(Ok(()));
             }
@@ -291,8 +298,10 @@ impl<'scope, 'env> Line<'scope, 'env> {
         Ok(Ok(()))
     }
 
-    /// Where a piece goes, and whether the key bundle lacks room for it. The first byte of such an item goes there all
-    /// the same: by a piece there everybody knows that it is secret, and shows nothing of it.
+    /// Assigns a piece to a bundle, and returns whether the key bundle was too full for it.
+    ///
+    /// The first byte of such an item still goes into the key bundle. A piece there marks the item
+    /// as secret, so that its content is never displayed.
     fn fit(&self, data: PieceData, place: Place, is_known: bool) -> (Parts, bool) {
         let room = self.input.secret_room.filter(|_| place == Place::KeyBundle);
         let lacks_room =
@@ -359,8 +368,8 @@ impl<'scope, 'env> Line<'scope, 'env> {
         self.input.env.spawn.blocking(
             "encrypt blobs",
             Box::new(move || {
-                // The channel has room for every batch in flight. If the backup has ended, its
-                // batches no longer matter.
+                // The channel has capacity for every batch in flight. A send error means that the
+                // backup has ended.
                 let _ = sender.send((number, worker.seal(jobs)));
             }),
         );
@@ -440,7 +449,8 @@ struct Worker {
 }
 
 impl Worker {
-    /// Holds nothing any more once its batch is handed over.
+    /// Encrypts a batch. Consumes the worker, so that it holds no references once the result is
+    /// delivered.
     fn seal(self, jobs: Vec<Job>) -> Result<Vec<Done>, bundle::SealError> {
         let cluster: ClusterId = self.identity.cluster;
         let mut sealer = BlobSealer::new(self.format, &self.keyring, self.identity.fleet, cluster);
@@ -459,7 +469,7 @@ impl Worker {
             .collect()
     }
 
-    /// Whether no other job seals this blob.
+    /// Claims a blob for encryption. Returns `false` if another job already has.
     fn claim(&self, id: BlobId) -> bool {
         match lock(&self.claims).entry(half(id)) {
             Occupied(_) => false,
@@ -475,7 +485,8 @@ fn plain_len(bytes: &[u8]) -> Result<u32, BackupError> {
     u32::try_from(bytes.len()).map_err(|_| BackupError::Lost)
 }
 
-/// The end of the piece before and the beginning of this one; keeps this one's end for the next.
+/// Returns the end of the previous piece joined to the start of this one, and saves this piece's
+/// end for the next call.
 fn seam(before: &mut Zeroizing<Vec<u8>>, piece: &[u8]) -> Zeroizing<Vec<u8>> {
     let mut seam = Zeroizing::new(Vec::with_capacity(2 * SEAM_BYTES));
     if !before.is_empty() {

@@ -1,6 +1,9 @@
-//! An acknowledgement is one coordinator's word. Before the agent believes it, it asks at another address for the
-//! cluster's newest point. Only addresses of the config confirm: who lies can also tell of addresses that are its own.
-//! Who does not answer stops no backup: the point is then called unconfirmed.
+//! Confirms each acknowledged backup with a second coordinator.
+//!
+//! An acknowledgement comes from a single coordinator, so the agent asks another address for the
+//! cluster's newest backup. Only addresses in the config can confirm, because a malicious
+//! coordinator can advertise addresses that it controls. If no other coordinator responds, the
+//! backup succeeds but is unconfirmed.
 
 use std::collections::VecDeque;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -21,42 +24,42 @@ use super::engine::Engine;
 use crate::finding_kinds::POINT_DISPUTED;
 use crate::findings::raise;
 
-/// Who has not answered by then is waited for, and the next one is asked beside it.
+/// Delay after which the next coordinator is queried in parallel with a slow one.
 const NEXT_AFTER: Duration = Duration::from_millis(200);
-/// For all of them together: longer than an election.
+/// Total timeout for confirmation. It is longer than a leader election.
 const PATIENCE: Duration = Duration::from_secs(4);
-/// The same where nobody is left who could confirm, or patience was in vain a moment ago.
+/// Total timeout if no configured address is left to confirm, or after a recent timeout.
 const HURRIED: Duration = Duration::from_millis(500);
-/// How long that moment lasts.
+/// How long the short timeout applies after a timeout.
 const HURRIED_MILLIS: u64 = 60_000;
 
-/// The point that is asked for.
+/// The backup to confirm.
 pub(super) struct Committed {
     pub(super) sequence: Sequence,
     pub(super) manifest: Bytes,
 }
 
-/// What is said at one address.
+/// The response from one address.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Word {
     address: String,
-    /// Whether the config names the address.
+    /// Whether the address is in the config.
     is_given: bool,
     has_it: bool,
 }
 
-/// What follows from all that was said.
+/// The conclusion from all responses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Verdict {
-    /// Two addresses of the config have it: one of them is honest.
+    /// Two configured addresses have the backup, and at least one of them is honest.
     Confirmed,
-    /// Nobody contradicts, or nobody who counts.
+    /// The backup is neither confirmed nor credibly contradicted.
     Unconfirmed,
-    /// One word stands against another.
+    /// The coordinators contradict each other.
     Denied,
 }
 
-/// The first word is the acknowledgement. Pure.
+/// Evaluates the responses. The first one is the acknowledgement.
 fn judge(words: &[Word]) -> Verdict {
     let count = |is_meant: fn(&Word) -> bool| words.iter().filter(|word| is_meant(word)).count();
     let (have, given_have) = (count(|word| word.has_it), count(|w| w.is_given && w.has_it));
@@ -70,21 +73,21 @@ fn judge(words: &[Word]) -> Verdict {
     }
 }
 
-/// What lasts from one commit to the next.
+/// Confirmation state that is kept between commits.
 #[derive(Default)]
 pub(super) struct Opinions(Mutex<Remembered>);
 
 #[derive(Default)]
 struct Remembered {
-    /// Who said last that it has a point: it is asked first.
+    /// The address that last confirmed a backup. It is queried first.
     witness: Option<String>,
-    /// Until when nobody is waited for long, in elapsed milliseconds.
+    /// Time until which the short timeout applies, in elapsed milliseconds.
     hurried_until: u64,
-    /// Whether the last point that was believed was confirmed; `None` before the first.
+    /// Whether the last accepted backup was confirmed. `None` before the first.
     was_confirmed: Option<bool>,
-    /// What the fleet has yet to be told.
+    /// A dispute that has not been reported yet.
     dispute: Option<String>,
-    /// Whether one who lacked a point did not know of this agent's session either.
+    /// Whether a coordinator that lacked a backup also did not know this agent's session.
     lacks_session: bool,
 }
 
@@ -94,8 +97,8 @@ impl Opinions {
     }
 }
 
-/// Whether the coordinator at an address has the point, and the cluster's epoch there. Asked by way of the keys: the
-/// catalog would list a bucket for each answer.
+/// Returns whether the coordinator at `address` has the backup, and the cluster's epoch there. Uses
+/// the keys service, because the catalog would list a bucket for each response.
 async fn ask(
     client: &FleetClient,
     address: &str,
@@ -115,7 +118,7 @@ async fn ask(
         let has_it = row.head_sequence == sequence && row.head_manifest == point.manifest;
         return Ok((has_it, row.epoch));
     }
-    // Another agent has gone on since, or this one was shown an old state.
+    // Either another agent has made newer backups, or this agent was shown stale state.
     let request = v1::GetPointRequest {
         cluster_name: cluster.to_owned(),
         which: Some(v1::get_point_request::Which::Sequence(sequence)),
@@ -134,10 +137,9 @@ async fn ask(
 }
 
 impl Engine {
-    /// Asks whether the point is there that was acknowledged at an address.
+    /// Checks with other coordinators that the backup acknowledged at `by` exists.
     ///
-    /// # Errors
-    /// [`BackupError::Denied`]: the client has then turned to who denied it.
+    /// On [`BackupError::Denied`], the client has switched to the coordinator that denied it.
     pub(super) async fn confirm(&self, point: &Committed, by: &str) -> Result<(), BackupError> {
         let words = self.hear_others(point, by).await;
         let verdict = judge(&words);
@@ -185,18 +187,19 @@ impl Engine {
         Ok(())
     }
 
-    /// Whether the config names a second address.
+    /// Returns whether the config has a second address.
     fn can_confirm(&self) -> bool {
         let given = self.client.given();
         given.iter().any(|address| *address != given[0])
     }
 
-    /// Whether the last point could have been confirmed, and was not.
+    /// Returns whether the last backup could have been confirmed but was not.
     pub(super) fn is_unconfirmed(&self) -> bool {
         self.opinions.lock().was_confirmed == Some(false) && self.can_confirm()
     }
 
-    /// The acknowledgement, and what others say until it is confirmed, all have spoken, or patience is over.
+    /// Returns the acknowledgement and the other coordinators' responses. Stops once the backup is
+    /// confirmed, all have responded, or the timeout expires.
     async fn hear_others(&self, point: &Committed, by: &str) -> Vec<Word> {
         let (given, now) = (self.client.given(), self.env.clock.elapsed_millis());
         let word =
@@ -242,14 +245,15 @@ impl Engine {
         words
     }
 
-    /// After a point was denied: the session may have been made up, too.
+    /// Drops the session after a denied backup if the session may also have been fabricated.
     pub(super) fn doubt_session(&mut self) {
         if std::mem::take(&mut self.opinions.lock().lacks_session) {
             self.session = None;
         }
     }
 
-    /// Tells the fleet of coordinators that contradicted each other. What fails is told after the next backup.
+    /// Reports coordinators that contradicted each other. A failure is retried after the next
+    /// backup.
     pub(super) async fn tell_dispute(&self) {
         let Some(words) = self.opinions.lock().dispute.clone() else { return };
         match self.tell(vec![raise(&POINT_DISPUTED, "", words)], Vec::new()).await {
@@ -264,7 +268,7 @@ mod tests {
     use super::Verdict::{Confirmed, Denied, Unconfirmed};
     use super::*;
 
-    /// Capital letters are addresses of the config; `y` has the point, `n` lacks it.
+    /// Uppercase letters are configured addresses. `y` has the backup, and `n` lacks it.
     #[test]
     fn second_opinion_counts_addresses_of_the_config_before_those_that_were_told_of() {
         for (said, expected) in [
@@ -272,7 +276,7 @@ mod tests {
             ("YY", Confirmed),
             ("YN", Denied),
             ("YNY", Confirmed),
-            // Addresses that a liar told of may all be its own.
+            // A malicious coordinator may control all the addresses that it advertised.
             ("Yyy", Unconfirmed),
             ("YNyy", Denied),
             ("yY", Unconfirmed),

@@ -1,6 +1,8 @@
-//! What `agent.toml` said of each source when a point last had it. A source whose table says something else
-//! now is owed a point at once, as a new one is: its newest one is of another directory, or lacks what was left
-//! out by mistake. Only what changes a point counts.
+//! Detects changes to a source's settings in `agent.toml` since its last backup.
+//!
+//! Like a new source, a changed one needs a backup immediately: its newest backup may be of another
+//! directory, or lack items that were excluded by mistake. Only settings that affect a backup's
+//! content are compared.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -16,29 +18,29 @@ use crate::sources::{Said, SourceConfig};
 const FILE: &str = "tables.json";
 const VERSION: u32 = 1;
 
-/// Digests by source.
+/// Config digests by source name.
 type Digests = BTreeMap<String, String>;
 
-/// What is remembered while the agent does not run.
+/// State that is persisted across agent restarts.
 #[derive(Debug, Default, Serialize, Deserialize)]
 struct Notes {
     version: u32,
     sources: Digests,
 }
 
-/// What the tables say, and what they said when points were made.
+/// Digests of the current source settings and of those used for the last backups.
 #[derive(Debug)]
 pub(super) struct Tables {
     path: PathBuf,
     now: Digests,
-    /// Of each source that a point has, as it was read for that.
+    /// Digest of each source's settings when it was last read for a backup.
     read: Digests,
     written: Digests,
 }
 
 impl Tables {
-    /// With what an agent before this one noted. Where that cannot be read, or there was none that took notes, the
-    /// newest point counts as made by what the tables say now: an upgrade makes no points.
+    /// Loads the persisted digests. If they are missing or unreadable, the newest backup is assumed
+    /// to match the current settings, so that an upgrade triggers no backups.
     pub(super) fn load(directory: &Path, sources: &[SourceConfig]) -> Self {
         let path = crate::notes::place(directory, FILE, VERSION);
         let noted = std::fs::read(&path).ok();
@@ -60,12 +62,13 @@ impl Tables {
         changed.map(|(name, _)| name.as_str())
     }
 
-    /// Whether the newest point was made when some table said something else.
+    /// Returns whether any source's settings have changed since its last backup.
     pub(super) fn are_changed(&self) -> bool {
         self.changed().next().is_some()
     }
 
-    /// Takes over an acknowledged point. A source that was out of reach has there what another table chose.
+    /// Updates the digests for an acknowledged backup. A failed source keeps its old digest,
+    /// because its items were selected with the old settings.
     fn take_over(&mut self, proofs: &[Proof]) {
         let is_read = |name: &String| {
             let is_it = |proof: &&Proof| proof.source == *name;
@@ -77,8 +80,8 @@ impl Tables {
         self.read.extend(read.map(|(name, digest)| (name.clone(), digest.clone())));
     }
 
-    /// Notes by which tables an acknowledged point was made, where that is news. A note that is lost costs a point
-    /// more at the next start.
+    /// Records the settings of an acknowledged backup, and saves them if they changed. A lost write
+    /// costs one extra backup at the next start.
     pub(super) async fn note(&mut self, proofs: &[Proof], env: &Env) {
         self.take_over(proofs);
         if self.read == self.written {
@@ -96,7 +99,7 @@ impl Tables {
     }
 }
 
-/// Of all that a point depends on.
+/// Hashes all settings on which a backup depends.
 fn digest(source: &SourceConfig) -> String {
     let mut said = Said::default();
     source.settings.say(&mut said);
@@ -143,7 +146,7 @@ mod tests {
         assert_eq!(distinct.len(), different.len());
         assert_eq!(with(""), with("exclude = []\nname = \"other\""));
         assert_eq!(cluster(""), cluster("on_change = false\neverything = false"));
-        // What agents before this one noted.
+        // The digest must match the one that older agents saved.
         assert_eq!(with(""), "8dbcf545e1d705015fd88fb4117514c1dcb9f6810ca6ad61d88635f50a50b42a");
     }
 

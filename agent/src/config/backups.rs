@@ -1,16 +1,15 @@
-//! `[backups]`: when everything is backed up.
+//! The `[backups]` table: the backup schedule.
 
 use std::sync::Arc;
 
 use proto::schedule::Schedule;
 use serde::Deserialize;
 
-/// Backups by schedule.
+/// Settings for scheduled backups.
 #[derive(Debug, Clone)]
 pub struct BackupsConfig {
-    /// When.
     pub schedule: Arc<Schedule>,
-    /// Each cluster begins at a moment of its own within so many milliseconds after that.
+    /// Maximum delay after the scheduled time, in milliseconds. Each cluster has its own offset.
     pub jitter_millis: u64,
 }
 
@@ -30,14 +29,14 @@ impl Default for RawBackups {
     }
 }
 
-/// Instead of a pattern: somebody else says when.
+/// The schedule value that leaves scheduling to an external system.
 const NEVER: &str = "never";
 
-/// A day: more would put a backup at another time than its schedule says.
+/// One day. More jitter would defeat the schedule.
 const JITTER_SECONDS_MAX: u64 = 24 * 3600;
 
 impl RawBackups {
-    /// Whether the config says that there is to be no schedule. One that says nothing is another matter.
+    /// Returns whether the config explicitly disables the schedule, as opposed to omitting it.
     pub(super) fn is_declined(&self) -> bool {
         self.schedule.as_ref().is_some_and(|schedule| schedule.trim().eq_ignore_ascii_case(NEVER))
     }

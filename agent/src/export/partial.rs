@@ -1,5 +1,5 @@
-//! A damaged or cut export: where everything would be in it, which bundles are whole, and small ones of
-//! which a single byte is wrong, corrected by their hash.
+//! Salvages a damaged or truncated export. Computes where each entry should be, finds the intact
+//! bundles, and repairs single-byte errors in small bundles by using their hash.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -18,24 +18,24 @@ use super::{
     BLOCK_BYTES, Description, ExportError, FORMAT, POINT_NAME, SUMS_NAME, VERSION, bundle_name,
 };
 
-/// Longest piece in which a flipped bit is looked for: some seconds of hashing.
+/// Maximum size searched for a flipped bit, which takes a few seconds of hashing.
 const BIT_BYTES_MAX: usize = 32 << 10;
-/// Longest piece in which any wrong byte is.
+/// Maximum size searched for an arbitrary wrong byte.
 const BYTE_BYTES_MAX: usize = 4 << 10;
 
-/// What is not as it was written.
+/// The damage found in an export.
 #[derive(Default)]
 pub(super) struct Damage {
-    /// Bundles of which not every byte is right.
+    /// Bundles that are corrupt.
     pub(super) bundles: BTreeSet<BundleId>,
-    /// Bundles that were corrected.
+    /// Bundles that were repaired, with their corrected bytes.
     pub(super) mended: BTreeMap<BundleId, Bytes>,
 }
 
-/// Finds all that is whole.
+/// Finds all intact bundles in an export.
 ///
-/// # Errors
-/// When the description is damaged, or what opens the point: the rest is nothing without them.
+/// Fails if the description, a manifest or the keys are damaged, because the rest is unusable
+/// without them.
 pub(super) fn salvage(path: &Path) -> Result<(Contents, Damage), ExportError> {
     let io = |what| move |source| ExportError::Io { what, path: path.to_owned(), source };
     let file = input_file::open_regular(path).map_err(io("open"))?;
@@ -49,7 +49,7 @@ pub(super) fn salvage(path: &Path) -> Result<(Contents, Damage), ExportError> {
         let (path, what) = (path.to_owned(), "is corrupt, and no item can be located without it");
         ExportError::Damaged { path, entry: POINT_NAME.to_owned(), what }
     })?;
-    // In the order in which they were written.
+    // Compute the offsets from the order in which the bundles were written.
     let mut bundles = BTreeMap::new();
     let mut at = BLOCK_BYTES.saturating_add(text_bytes.next_multiple_of(BLOCK_BYTES));
     for entry in &description.point.bundles {
@@ -95,7 +95,7 @@ pub(super) fn salvage(path: &Path) -> Result<(Contents, Damage), ExportError> {
     Ok((contents, damage))
 }
 
-/// As much of a stretch as the disk gives.
+/// Reads as much of a byte range as is readable.
 pub(super) fn stretch(file: &File, offset: u64, bytes: u64) -> Vec<u8> {
     let mut found = vec![0; usize::try_from(bytes).unwrap_or_default()];
     let mut length = 0;
@@ -109,8 +109,8 @@ pub(super) fn stretch(file: &File, offset: u64, bytes: u64) -> Vec<u8> {
     found
 }
 
-/// The description that `text` begins with, and its length. Nobody signed it: what it says is compared
-/// with the signed bundles later, and with its sum here.
+/// Parses the description at the start of `text` and returns it with its length. It is unsigned, so
+/// it is checked against its checksum here and against the signed bundles later.
 fn describe(file: &File, file_bytes: u64, mut text: Vec<u8>) -> Option<(Description, u64)> {
     let read = |text: &[u8]| {
         let mut values = serde_json::Deserializer::from_slice(text).into_iter::<Description>();
@@ -118,7 +118,7 @@ fn describe(file: &File, file_bytes: u64, mut text: Vec<u8>) -> Option<(Descript
         let is_ours = description.format == FORMAT
             && description.version == VERSION
             && check_cluster_name(&description.point.cluster_name).is_ok();
-        // With its line feed.
+        // The length includes the trailing newline.
         is_ours.then_some((description, values.byte_offset() as u64 + 1))
     };
     let sum = sum_of_description(file, file_bytes);
@@ -132,7 +132,7 @@ fn describe(file: &File, file_bytes: u64, mut text: Vec<u8>) -> Option<(Descript
         (Some((_, bytes)), Some(sum)) if digest(*bytes) == Some(sum) => return found,
         _ => {}
     }
-    // The header before it says how long it is, also where the text itself does not.
+    // The tar header gives the length even if the text cannot be parsed.
     let header = stretch(file, 0, BLOCK_BYTES);
     let header = header.first_chunk::<{ BLOCK_BYTES as usize }>()?;
     let bytes = tar::Header::from_byte_slice(header).entry_size().ok()?;
@@ -140,7 +140,7 @@ fn describe(file: &File, file_bytes: u64, mut text: Vec<u8>) -> Option<(Descript
     if mend(&mut text, &sum?) { read(&text) } else { None }
 }
 
-/// The sum of the description, from the end of the file.
+/// Finds the description's checksum near the end of the file.
 pub(super) fn sum_of_description(file: &File, file_bytes: u64) -> Option<[u8; 32]> {
     let from = file_bytes.saturating_sub(TEXT_BYTES_MAX);
     let end = stretch(file, from, file_bytes - from);
@@ -148,12 +148,12 @@ pub(super) fn sum_of_description(file: &File, file_bytes: u64) -> Option<[u8; 32
     let at = end.windows(line.len()).rposition(|bytes| bytes == line.as_bytes())?;
     let mut sum = [0; 32];
     hex::decode_to_slice(end.get(at.checked_sub(64)?..at)?, &mut sum).ok()?;
-    // It begins the entry.
+    // The line must be the first in the checksum entry.
     let header = at.checked_sub(64 + BLOCK_BYTES as usize)?;
     end[header..].starts_with(SUMS_NAME.as_bytes()).then_some(sum)
 }
 
-/// Corrects the one wrong byte of a piece whose SHA-256 is known, where there is no more than one.
+/// Repairs a single wrong byte in data whose SHA-256 is known. Returns whether it succeeded.
 fn mend(bytes: &mut [u8], sha256: &[u8; 32]) -> bool {
     if bytes.len() > BIT_BYTES_MAX {
         return false;

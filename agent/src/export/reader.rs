@@ -1,4 +1,4 @@
-//! Reading an export: everything is verified before the first byte of it is used.
+//! Reads export files. The whole file is verified before any of it is used.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::File;
@@ -23,7 +23,7 @@ use super::{
 };
 use crate::point_store::{Offered, PointInfo, PointStore, StoreError};
 
-/// Longest `point.json` and `SHA256SUMS`: tens of thousands of bundles.
+/// Maximum size of `point.json` and `SHA256SUMS`, enough for tens of thousands of bundles.
 pub(super) const TEXT_BYTES_MAX: u64 = 16 << 20;
 const CHUNK_BYTES: u64 = 1 << 20;
 
@@ -33,7 +33,7 @@ pub(super) struct Place {
     pub(super) bytes: u64,
 }
 
-/// Where everything is in an exported file.
+/// An open export file and the locations of its entries.
 pub(super) struct Contents {
     path: PathBuf,
     file: File,
@@ -45,7 +45,7 @@ pub(super) struct Contents {
 }
 
 impl Contents {
-    /// Of a damaged file, with the places that its entries had.
+    /// Creates the index of a damaged file from the computed entry locations.
     pub(super) fn located(
         path: &Path,
         file: File,
@@ -70,12 +70,12 @@ impl Contents {
         &self.description.point
     }
 
-    /// Finds the entries; does not look into bundles.
+    /// Locates the entries without reading the bundles.
     pub(super) fn read(path: &Path) -> Result<Self, ExportError> {
         let io = |what| move |source| ExportError::Io { what, path: path.to_owned(), source };
         let file = input_file::open_regular(path).map_err(io("open"))?;
         let file_bytes = file.metadata().map_err(io("read"))?.len();
-        // First: a newer one may hold anything else.
+        // Check the version first, because a newer format may have any layout.
         require_known(path, &file, file_bytes)?;
         let places = Places::find(path, &file, file_bytes)?;
         let text = read_text(path, &file, POINT_NAME, places.point)?;
@@ -95,14 +95,14 @@ impl Contents {
         }
         let description: Description =
             serde_json::from_slice(&text).map_err(|_| damaged("cannot be read"))?;
-        // It becomes part of file names, and nobody signed it.
+        // The name is unsigned and becomes part of file names.
         check_cluster_name(&description.point.cluster_name)
             .map_err(|_| damaged("has an invalid cluster name"))?;
         let Places { point, sums, bundles } = places;
         Ok(Self { path: path.to_owned(), file, file_bytes, description, point, sums, bundles })
     }
 
-    /// Reads everything and compares it with its sums, names and signatures.
+    /// Verifies the checksums, names and signatures of all entries.
     pub(super) fn verify(&self) -> Result<(), ExportError> {
         self.verify_sums()?;
         let info = &self.description.point;
@@ -113,8 +113,8 @@ impl Contents {
                 id: *id,
                 source: Box::new(source),
             };
-            // The name is the hash, so this is the comparison with the sum, too. Only of bytes
-            // that are whole is it said whose they are.
+            // The name is the hash, so this also verifies the checksum. Ownership is checked only
+            // for intact bundles.
             let reader = io::BufReader::with_capacity(1 << 20, section);
             let expect = Expect::anything().with_id(*id);
             let verified = match bundle::verify_file(reader, &expect) {
@@ -128,7 +128,7 @@ impl Contents {
         Ok(())
     }
 
-    /// Whether a bundle has the bytes of its name, in whatever format.
+    /// Returns whether a bundle's hash matches its name, regardless of its format.
     pub(super) fn is_whole(&self, id: BundleId) -> bool {
         let Some(place) = self.bundles.get(&id) else { return false };
         let mut section = Section { file: &self.file, offset: place.offset, left: place.bytes };
@@ -139,8 +139,8 @@ impl Contents {
         hash.finalize()[..] == id.as_bytes()[..]
     }
 
-    /// Whether description, names and sums belong together. First, so that a damaged description
-    /// is not taken for another cluster's.
+    /// Checks that the description, entry names and checksums agree. This runs first, so that a
+    /// damaged description is not mistaken for another cluster's.
     fn verify_sums(&self) -> Result<(), ExportError> {
         let text = read_text(&self.path, &self.file, POINT_NAME, self.point)?;
         let mut expected = format!("{}  {POINT_NAME}\n", hex::encode(Sha256::digest(&text)));
@@ -174,14 +174,15 @@ impl Contents {
     }
 }
 
-/// What every version's `point.json` says.
+/// The fields that `point.json` has in every format version.
 #[derive(serde::Deserialize)]
 struct Head {
     format: String,
     version: u32,
 }
 
-/// Refuses a file whose first entry says that it is of a newer version, unless its sum says that it is damaged.
+/// Rejects a file whose first entry declares a newer version, unless the checksum shows that the
+/// entry is damaged.
 pub(super) fn require_known(path: &Path, file: &File, file_bytes: u64) -> Result<(), ExportError> {
     let header = partial::stretch(file, 0, BLOCK_BYTES);
     let header = header.first_chunk::<{ BLOCK_BYTES as usize }>();
@@ -198,9 +199,9 @@ pub(super) fn require_known(path: &Path, file: &File, file_bytes: u64) -> Result
     }
 }
 
-/// How one can tell any other file.
+/// Rejection reason for an unrelated file.
 const FOREIGN: &str = "it does not begin with point.json";
-/// How files begin that were packed on their way.
+/// Magic bytes of compression formats that may have been applied in transit, with advice for each.
 const PACKED: [(&[u8], &str); 5] = [
     (b"\x1f\x8b", "it is compressed with gzip; decompress it with gunzip"),
     (b"\x28\xb5\x2f\xfd", "it is compressed with zstd; decompress it with unzstd"),
@@ -209,7 +210,8 @@ const PACKED: [(&[u8], &str); 5] = [
     (b"PK\x03\x04", "it is a zip archive; extract it with unzip"),
 ];
 
-/// Why a file is none of ours, unless it begins with the name of what describes a point, as far as it goes.
+/// Returns why a file is not an export, or `None` if it starts with the name `point.json` or a
+/// truncated form of it.
 pub(super) fn foreign(file: &File) -> Option<&'static str> {
     let mut name = [0; POINT_NAME.len()];
     let read = file.read_at(&mut name, 0).unwrap_or(0);
@@ -253,7 +255,7 @@ impl Places {
         let entries =
             archive.entries_with_seek().map_err(|_| stranger("it is not a tar archive"))?;
         for entry in entries {
-            // A header that is there and wrong is damage; one that is not there, a cut.
+            // An invalid header means damage, and a missing one means truncation.
             let entry = entry.map_err(|_| match point {
                 None => stranger("it is not a tar archive"),
                 Some(_) if file_bytes < end + BLOCK_BYTES => cut(),
@@ -315,7 +317,7 @@ fn read_text(path: &Path, file: &File, name: &str, place: Place) -> Result<Vec<u
     Ok(text)
 }
 
-/// A stretch of a file.
+/// Reads a byte range of a file.
 pub(super) struct Section<'a> {
     pub(super) file: &'a File,
     pub(super) offset: u64,
@@ -332,7 +334,7 @@ impl Read for Section<'_> {
     }
 }
 
-/// A recovery point in an exported file.
+/// A backup stored in an export file.
 pub struct ExportPointStore {
     contents: Arc<Contents>,
     damage: Arc<Damage>,
@@ -340,11 +342,10 @@ pub struct ExportPointStore {
 }
 
 impl ExportPointStore {
-    /// Opens an exported file and verifies all of it: sums, names, hashes and signatures.
+    /// Opens an export file and verifies its checksums, names, hashes and signatures.
     ///
-    /// # Errors
-    /// When it is cut short, damaged, no export, of a newer program, or holds another cluster's
-    /// bundles.
+    /// Fails if the file is truncated, damaged, not an export, from a newer version, or has another
+    /// cluster's bundles.
     pub async fn open(path: &Path, env: &Env) -> Result<Self, ExportError> {
         let path = path.to_owned();
         let contents = env
@@ -357,11 +358,10 @@ impl ExportPointStore {
         Ok(Self { contents: Arc::new(contents), damage: Arc::default(), env: env.clone() })
     }
 
-    /// Opens what is whole of a damaged or cut file. Nothing of it is believed that was not checked; which
-    /// bundles are not whole the store says.
+    /// Opens the intact parts of a damaged or truncated file. Only verified data is trusted, and
+    /// the store reports which bundles are damaged.
     ///
-    /// # Errors
-    /// When what describes or opens the point is damaged.
+    /// Fails if the description, a manifest or the keys are damaged.
     pub async fn open_partial(path: &Path, env: &Env) -> Result<Self, ExportError> {
         let path = path.to_owned();
         let salvaged = env.blocking("salvage a damaged export", move || partial::salvage(&path));
@@ -369,7 +369,7 @@ impl ExportPointStore {
         Ok(Self { contents: Arc::new(contents), damage: Arc::new(damage), env: env.clone() })
     }
 
-    /// Whether it is a recovery point or a restore's safety file.
+    /// Returns whether the file is a backup or a safety file.
     #[must_use]
     pub fn kind(&self) -> ExportKind {
         self.contents.description.kind
@@ -382,7 +382,7 @@ impl PointStore for ExportPointStore {
     }
 
     fn offered_as(&self) -> Offered {
-        // A file knows nothing of later points, and claims nothing.
+        // A file has no knowledge of later backups, so it does not claim to be the newest.
         Offered::Exactly
     }
 

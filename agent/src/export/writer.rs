@@ -1,5 +1,5 @@
-//! Writing an export: `.partial`, fsync, read back and verified, then renamed, so that a file of
-//! the final name is always whole.
+//! Writes export files atomically: write to `.partial`, fsync, read back and verify, then rename. A
+//! file with the final name is therefore always complete.
 
 use std::fs::File;
 use std::io::{BufWriter, Read, Write};
@@ -18,25 +18,23 @@ use super::{
 use crate::point_store::{ChannelReader, PointInfo, SharedStore, pump};
 use crate::progress::{Phase, Progress, ProgressEvent};
 
-/// Chunks between the store and the file: some 4 MiB.
+/// Number of chunks buffered between the store and the file: about 4 MiB.
 const CHUNKS_MAX: usize = 4;
 
-/// What was written.
+/// Summary of a written export.
 #[derive(Debug, Clone)]
 pub struct ExportReport {
-    /// The file.
     pub path: PathBuf,
-    /// Its length.
+    /// File size in bytes.
     pub bytes: u64,
-    /// Number of bundles in it.
+    /// Number of bundles.
     pub bundles: u64,
 }
 
-/// Writes a point to one file and verifies it.
+/// Writes a backup to a single file and verifies it.
 ///
-/// # Errors
-/// When the file exists, cannot be written, or a bundle cannot be read or is not what it should
-/// be. What was written of it is removed.
+/// Fails if the file already exists or a bundle is unreadable or invalid. The partial file is
+/// removed on failure.
 pub async fn write_export(
     store: &SharedStore,
     out: &Path,
@@ -44,7 +42,7 @@ pub async fn write_export(
     progress: Arc<dyn Progress>,
 ) -> Result<ExportReport, ExportError> {
     let mut info = store.point().clone();
-    // What opens the point first: a file that is cut short still has it.
+    // Write the keys and manifests first, so that a truncated file still has them.
     info.bundles.sort_by_key(|entry| entry.kind == BundleKind::Config.as_str());
     let ids: Vec<BundleId> = info.bundles.iter().map(|entry| entry.id).collect();
     let (sender, receiver) = mpsc::channel(CHUNKS_MAX);
@@ -61,8 +59,8 @@ pub async fn write_export(
     let (pumped, written) = futures::join!(pump(&**store, &ids, sender), writing);
     let written = written?;
     if let Err(error) = pumped {
-        // The writer saw a short bundle; this is why. A file that was finished all the same has
-        // every byte and was verified.
+        // This error explains why the writer saw a short bundle. If the file was finished anyway,
+        // it is complete and verified.
         return written.or(Err(error.into()));
     }
     written
@@ -88,10 +86,10 @@ impl<R: Read> Read for Counted<R> {
     }
 }
 
-/// Where a bundle's bytes come from.
+/// A reader of bundle bytes.
 type BundleSource<'a> = &'a mut dyn Read;
 
-/// An export that is being written. Dropped before it is finished, it leaves nothing behind.
+/// Writes an export file. If dropped before it is finished, it removes the partial file.
 pub(crate) struct ExportWriter {
     out: PathBuf,
     partial: PathBuf,
@@ -113,7 +111,7 @@ impl ExportWriter {
         let mut partial = out.to_owned().into_os_string();
         partial.push(".partial");
         let partial = PathBuf::from(partial);
-        // Of an export that was killed: it was never finished.
+        // Remove any partial file left by an export that was killed.
         if let Err(source) = std::fs::remove_file(&partial)
             && source.kind() != std::io::ErrorKind::NotFound
         {
@@ -144,7 +142,7 @@ impl ExportWriter {
         Ok(writer)
     }
 
-    /// Adds a bundle of exactly this length.
+    /// Appends a bundle of exactly `bytes` bytes.
     pub(crate) fn add(
         &mut self,
         id: BundleId,
@@ -158,7 +156,7 @@ impl ExportWriter {
         Ok(())
     }
 
-    /// Completes the file: sums, fsync, verification of what was written, rename.
+    /// Writes the checksums, then syncs, verifies and renames the file.
     pub(crate) fn finish(mut self) -> Result<ExportReport, ExportError> {
         let sums = std::mem::take(&mut self.sums);
         self.append(SUMS_NAME, sums.len() as u64, &mut sums.as_bytes())?;
@@ -214,7 +212,7 @@ impl ExportWriter {
 
 impl Drop for ExportWriter {
     fn drop(&mut self) {
-        // Renamed away when all went well.
+        // On success, the file has already been renamed.
         let _ = std::fs::remove_file(&self.partial);
     }
 }

@@ -1,4 +1,5 @@
-//! What is told of a source, whatever its kind. The subject is its name in `agent.toml`.
+//! Finding kinds that apply to every kind of source. The subject is the source's name in
+//! `agent.toml`.
 
 proto_types::finding_kinds! {
     /// A source is unreachable. Backups keep its data from the last successful read.

@@ -1,5 +1,5 @@
-//! Points that guards would restore from are held, so that no policy takes them away in favour of newer
-//! ones that lack what is lost.
+//! Places holds on the backups that guards would restore from, so that retention does not prune
+//! them in favor of newer backups that lack the lost data.
 
 use std::collections::BTreeMap;
 
@@ -8,17 +8,18 @@ use proto_types::Sequence;
 
 use crate::local::Local;
 
-/// After a hold that was not made.
+/// Retry delay after a hold could not be placed.
 const AGAIN_MILLIS: u64 = 10_000;
-/// A hold is made anew when this part of it is over.
+/// A hold is renewed after its duration divided by this value.
 const RENEW_PART: u64 = 7;
 
-/// When each hold is due again, by its point and its length, in elapsed milliseconds.
+/// The next renewal time of each hold in elapsed milliseconds, keyed by backup and duration.
 #[derive(Default)]
 pub(super) struct Holds(BTreeMap<(Sequence, u64), u64>);
 
 impl Holds {
-    /// Holds each of these points for so many milliseconds, where that is due.
+    /// Places or renews the holds that are due. `wanted` has each backup and its hold duration in
+    /// milliseconds.
     pub(super) async fn keep(&mut self, wanted: Vec<(Sequence, u64)>, service: &Local, env: &Env) {
         self.0.retain(|hold, _| wanted.contains(hold));
         for (point, millis) in wanted {

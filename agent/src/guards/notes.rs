@@ -1,5 +1,5 @@
-//! What guards remember while the agent does not run: a small file beside its keys. One that is lost
-//! costs little: points and findings say most of it again.
+//! Persists guard state across agent restarts, in a small file next to the agent's keys. Losing it
+//! costs little, because most of it can be derived from backups and findings.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -14,29 +14,30 @@ use crate::waits::Waits;
 const FILE: &str = "controllers.json";
 const VERSION: u32 = 1;
 
-/// What is remembered.
+/// The persisted guard state.
 #[derive(Serialize, Deserialize, PartialEq)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Known {
     pub(super) version: u32,
-    /// What each guard noted, by its label. The first ones were of controllers.
+    /// Each guard's state, by label. The field is named after the first guards, which watched
+    /// controllers.
     pub(super) controllers: BTreeMap<String, Value>,
-    /// Kind and subject of findings that stand.
+    /// Kind and subject of the open findings.
     pub(super) told: BTreeSet<(String, String)>,
-    /// Where older agents noted the `key_secret` of a controller.
+    /// Legacy field in which older agents recorded a controller's `key_secret`.
     #[serde(default, skip_serializing)]
     pub(super) key_secrets: BTreeSet<String>,
-    /// When the newest proved point was committed, in milliseconds since 1970.
+    /// Commit time of the newest complete backup, in Unix milliseconds.
     pub(super) proved_ms: Option<u64>,
-    /// When an agent of this directory looked first.
+    /// When an agent first ran the guards from this directory.
     pub(super) since_ms: Option<u64>,
 }
 
-/// The file, and what is in it.
+/// The state file and its current contents.
 pub(super) struct Notes {
     path: PathBuf,
     known: Known,
-    /// On a full disk each look tries to write.
+    /// Throttles error logging, because every poll retries the write on a full disk.
     failures: Waits,
 }
 
@@ -54,13 +55,13 @@ impl Notes {
                 );
                 Known::default()
             }
-            // There are none yet.
+            // The file does not exist yet.
             Ok(Err(_)) | Err(_) => Known::default(),
         };
         Self { path, known, failures: Waits::new("controller watch state", env.clock.clone()) }
     }
 
-    /// What each guard noted.
+    /// Returns each guard's saved state.
     pub(super) fn guards(&self) -> BTreeMap<String, Value> {
         let mut notes = self.known.controllers.clone();
         for (label, notes) in &mut notes {
@@ -81,7 +82,7 @@ impl Notes {
         self.known.told.iter().cloned()
     }
 
-    /// Writes what is new.
+    /// Saves the state if it has changed.
     pub(super) async fn note(&mut self, env: &Env, now: Known) {
         if now == self.known {
             return;

@@ -1,4 +1,4 @@
-//! The fields in which two JSON values differ, as lines that each name their place. Pure.
+//! Field-level diff of two JSON values, as lines that each name the field's path. Performs no I/O.
 
 use std::collections::BTreeSet;
 
@@ -7,13 +7,13 @@ use similar::{Algorithm, DiffTag, capture_diff_slices};
 
 use super::lines::of_texts;
 
-/// Longer lists without names are compared place by place.
+/// Maximum list length for aligning elements. Longer lists are compared by index.
 const ALIGNED_MAX: usize = 1000;
 
-/// The older and the newer value; none where it is not there.
+/// The old and the new value, each `None` if absent.
 pub(crate) type Values<'v> = [Option<&'v Value>; 2];
 
-/// The place of a field within another.
+/// Returns the path of the field `name` under `path`.
 pub(crate) fn within(path: &str, name: &str) -> String {
     let is_word = |c: char| c.is_ascii_alphanumeric() || "_-".contains(c);
     match path {
@@ -25,7 +25,8 @@ pub(crate) fn within(path: &str, name: &str) -> String {
     }
 }
 
-/// Each field of two objects, of which one may be missing; none where one is something else, or both are empty.
+/// Pairs up the fields of two objects, one of which may be absent. Returns `None` if either is not
+/// an object, or both are empty.
 pub(crate) fn fields_of(values: Values<'_>) -> Option<Vec<(&str, Values<'_>)>> {
     let maps: Vec<&Map<String, Value>> =
         values.iter().flatten().map(|value| value.as_object()).collect::<Option<_>>()?;
@@ -35,7 +36,7 @@ pub(crate) fn fields_of(values: Values<'_>) -> Option<Vec<(&str, Values<'_>)>> {
     (!names.is_empty()).then(|| names.into_iter().map(both).collect())
 }
 
-/// Adds the lines of what differs, with values.
+/// Appends diff lines that include the values.
 pub(crate) fn shown(path: &str, values: Values<'_>, lines: &mut Vec<String>) {
     let [old, new] = values;
     if old == new {
@@ -49,7 +50,7 @@ pub(crate) fn shown(path: &str, values: Values<'_>, lines: &mut Vec<String>) {
     let texts = values.map(|value| value.map_or(Some(""), Value::as_str));
     match (lists, texts) {
         ([Some(old), Some(new)], _) if old != new => of_lists(path, [old, new], lines),
-        // A file within a ConfigMap.
+        // Multi-line text, such as a file in a ConfigMap.
         (_, [Some(old), Some(new)]) if [old, new].iter().any(|of| of.trim_end().contains('\n')) => {
             lines.push(format!("@ {path}"));
             lines.extend(of_texts(old, new));
@@ -61,7 +62,7 @@ pub(crate) fn shown(path: &str, values: Values<'_>, lines: &mut Vec<String>) {
     }
 }
 
-/// Adds a line that says that it differs, and not how.
+/// Appends a line that reports a difference without revealing the values.
 pub(crate) fn hidden(path: &str, [old, new]: Values<'_>, lines: &mut Vec<String>) {
     match (old, new) {
         _ if old == new => {}
@@ -71,7 +72,8 @@ pub(crate) fn hidden(path: &str, [old, new]: Values<'_>, lines: &mut Vec<String>
     }
 }
 
-/// The names of all in a list, where each has one of its own: containers, ports, variables.
+/// Returns the names of a list's elements if each has a unique one, as containers, ports and
+/// variables do.
 fn names_of(list: &[Value]) -> Option<Vec<&str>> {
     let names: Vec<&str> =
         list.iter().map(|one| one.get("name")?.as_str()).collect::<Option<_>>()?;

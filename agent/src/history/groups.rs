@@ -1,5 +1,5 @@
-//! Which changes belong together: those of one application or folder at one moment, and the same ones in other
-//! clusters. Pure.
+//! Groups related changes: those made to one application or folder at about the same time, and
+//! identical changes in other clusters. Performs no I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -7,33 +7,32 @@ use proto_types::{LogTime, Sequence};
 
 use super::{Change, Home, Pair, Told};
 
-/// A change that follows another within so long is of the same moment,
+/// Maximum gap between consecutive changes in one burst.
 const PAUSE_MILLIS_MAX: u64 = 60_000;
-/// which lasts no longer than this.
+/// Maximum duration of a burst.
 const BURST_MILLIS_MAX: u64 = 5 * 60_000;
-/// A rollout reaches the next cluster within so long.
+/// Maximum gap between clusters in one rollout.
 const ROLLOUT_PAUSE_MILLIS_MAX: u64 = 60 * 60_000;
 
 /// One change in one cluster.
 #[derive(Debug, Clone)]
 pub struct Event<'e> {
-    /// The cluster's name.
     pub cluster: &'e str,
-    /// The last point without it, and the first with it.
+    /// The last backup without the change and the first with it.
     pub points: [Sequence; 2],
-    /// When the first with it was committed.
+    /// Commit time of the first backup with the change.
     pub at: LogTime,
-    /// Where points between the two are gone: when the last without it was.
+    /// Commit time of the last backup without the change, if backups between the two were pruned.
     pub after: Option<LogTime>,
-    /// What kind of change it is.
     pub change: Change,
-    /// The item.
+    /// The changed item.
     pub pair: &'e Pair,
-    /// What it reads as.
+    /// The rendered change.
     pub told: &'e Told,
 }
 
-/// Changes of one moment with one home in one cluster, newest first; never none.
+/// Changes to one application or folder in one cluster at about the same time, newest first. Never
+/// empty.
 pub type Burst<'e> = Vec<Event<'e>>;
 
 type Place<'e> = (&'e str, &'e Home);
@@ -44,7 +43,8 @@ impl<'e> Event<'e> {
     }
 }
 
-/// Groups, newest first. Each has bursts of different clusters that read the same, newest first.
+/// Groups events, newest first. Each group has the identical bursts of different clusters, newest
+/// first.
 #[must_use]
 pub fn groups(mut events: Vec<Event<'_>>) -> Vec<Vec<Burst<'_>>> {
     events.sort_by(|one, other| {
@@ -73,7 +73,7 @@ pub fn groups(mut events: Vec<Event<'_>>) -> Vec<Vec<Burst<'_>>> {
     let mut groups: Vec<Vec<Burst<'_>>> = Vec::new();
     let mut alike: HashMap<_, Vec<usize>> = HashMap::new();
     for burst in bursts {
-        // In which points each change came does not count; the order of those of one item does.
+        // Ignore which backup has each change, but preserve the order of changes to one item.
         let mut reads: Vec<_> =
             burst.iter().map(|of| (&of.pair.item.key.path, of.change, of.told.mark)).collect();
         reads.sort_by_key(|(path, ..)| *path);
@@ -103,7 +103,8 @@ mod tests {
     use super::super::tests::item;
     use super::*;
 
-    /// Of changes as cluster, second, application, path and a number for their lines.
+    /// Groups changes given as cluster, second, application, path, and a number that represents the
+    /// diff.
     fn grouped(changes: &[(&str, u64, &str, &str, u8)]) -> Vec<String> {
         let parts = changes.iter().map(|(_, _, app, path, mark)| {
             let item = item("prod", path, ItemKind::File, 1);
@@ -139,7 +140,7 @@ mod tests {
             ("quay", 530, "web", "d", 1),
         ];
         assert_eq!(grouped(&changes), ["quay:db", "quay:c", "quay:a"]);
-        // What never comes to rest does not swallow the day.
+        // Continuous changes are split instead of forming one endless burst.
         let restless: Vec<_> = (1..=8).map(|minute| ("quay", minute * 60, "web", "a", 1)).collect();
         assert_eq!(grouped(&restless), ["quay:aaaaaa", "quay:aa"]);
     }
@@ -147,7 +148,8 @@ mod tests {
     #[test]
     fn the_same_change_in_several_clusters_is_one_group() {
         let changes = [
-            // A day before; in two points; in one; other lines; once more in the same cluster.
+            // In order: a day earlier, split over two backups, in one backup, a different diff, and
+            // a repeat in the same cluster.
             ("mole", 1, "web", "a", 1),
             ("mole", 1, "web", "b", 1),
             ("quay", 90_000, "web", "a", 1),

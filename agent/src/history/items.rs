@@ -1,11 +1,12 @@
-//! The items of a point as its manifests have them: a base that many points share, and a delta over it. Pure.
+//! A backup's item list, represented as a base that many backups share plus a delta. Performs no
+//! I/O.
 
 use std::cmp::Ordering;
 use std::sync::Arc;
 
 use bundle::{Item, ItemKey};
 
-/// A list of items, sorted by key. A copy costs nothing.
+/// A list of items, sorted by key. Cheap to clone.
 #[derive(Debug, Clone, Default)]
 pub struct Items {
     base: Arc<Vec<Item>>,
@@ -13,51 +14,50 @@ pub struct Items {
     removed: Arc<Vec<ItemKey>>,
 }
 
-/// What two lists have under one key.
+/// The items that two lists have for one key.
 type Both<'i> = (Option<&'i Item>, Option<&'i Item>);
 
 impl Items {
-    /// Of a full manifest.
+    /// Creates the list of a full manifest.
     pub(super) fn full(items: Vec<Item>) -> Self {
         Self { base: Arc::new(items), ..Self::default() }
     }
 
-    /// Of a delta, as yet without its base.
+    /// Creates the list of a delta manifest, without its base.
     pub(super) fn delta(items: Vec<Item>, removed: Vec<ItemKey>) -> Self {
         Self { base: Arc::default(), own: Arc::new(items), removed: Arc::new(removed) }
     }
 
-    /// This delta with its base.
+    /// Returns this delta applied to `base`.
     pub(super) fn over(&self, base: &Self) -> Self {
         Self { base: base.base.clone(), ..self.clone() }
     }
 
-    /// The one of this key.
+    /// Returns the item with this key.
     #[must_use]
     pub fn get(&self, key: &ItemKey) -> Option<&Item> {
         let of_base = || find(&self.base, key).filter(|_| self.removed.binary_search(key).is_err());
         find(&self.own, key).or_else(of_base)
     }
 
-    /// All, in the order of their keys.
+    /// Iterates over all items in key order.
     pub fn iter(&self) -> impl Iterator<Item = &Item> {
         let stays = |item: &&Item| self.removed.binary_search(&item.key).is_err();
         together(self.base.iter().filter(stays), self.own.iter()).filter_map(|(of, own)| own.or(of))
     }
 
-    /// How many there are.
     #[must_use]
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    /// Whether there is none.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.iter().next().is_none()
     }
 
-    /// What a newer list may have otherwise, in the order of keys. Of two with one base only the deltas are looked at.
+    /// Returns the item pairs that may differ in `newer`, in key order. If both lists share a base,
+    /// only their deltas are compared.
     pub(super) fn candidates<'i>(
         &'i self,
         newer: &'i Self,
@@ -80,12 +80,12 @@ impl Items {
     }
 }
 
-/// The item of a key in a sorted list.
+/// Finds an item by key in a sorted list.
 pub(crate) fn find<'i>(items: &'i [Item], key: &ItemKey) -> Option<&'i Item> {
     items.binary_search_by(|item| item.key.cmp(key)).ok().map(|place| &items[place])
 }
 
-/// Walks two sorted lists together.
+/// Merge-joins two sorted lists by key.
 fn together<'i>(
     one: impl Iterator<Item = &'i Item>,
     other: impl Iterator<Item = &'i Item>,

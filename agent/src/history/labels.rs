@@ -12,10 +12,9 @@ use crate::restore::Filter;
 /// Bounds the number of decrypted objects in memory.
 const OBJECTS_AT_ONCE: usize = 500;
 
-/// Returns the objects among `items` that match, and those that cannot be read, each of these with the reason.
+/// Returns the objects among `items` that match, and the unreadable ones, each with the reason.
 ///
-/// # Errors
-/// When the coordinators are unreachable.
+/// Fails if the coordinators are unreachable.
 pub async fn matching_labels<'i>(
     reader: &Reader<'_>,
     mut items: Vec<(&PointInfo, &'i Item)>,

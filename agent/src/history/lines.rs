@@ -1,4 +1,5 @@
-//! What is told of one change, how a kind of source takes part in that, and the lines of plain files. Pure.
+//! The rendered form of a change, the renderer interface for source kinds, and the line diff for
+//! plain files. Performs no I/O.
 
 use std::time::Duration;
 
@@ -9,67 +10,67 @@ use similar::{ChangeTag, TextDiff};
 
 use super::reader::Content;
 
-/// Lines of one change, and characters of one line, unless all are asked for.
+/// Maximum lines per change and characters per line, unless full output is requested.
 const LINES_MAX: usize = 40;
 const CHARS_MAX: usize = 200;
-/// What stays of the beginning of a long line, and of what is before its first difference.
+/// Characters kept from the start of a long line, and before its first difference.
 const CHARS_KEPT: usize = 60;
 const CONTEXT_LINES: usize = 2;
-/// Two texts that have little in common take long to compare well; then they are compared less well.
+/// Time limit for a diff. Very different texts are slow to diff, and get a less precise result
+/// after this.
 const COMPARING_MAX: Duration = Duration::from_secs(1);
 
-/// What is said in the place of lines that are secret.
+/// The note shown in place of secret content.
 pub(crate) const HIDDEN: &str = "secret content differs (hidden)";
 
-/// How two contents stand to each other.
+/// The result of comparing two contents.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub enum Likeness {
-    /// They are equal.
     Same,
-    /// They differ in what changes with nobody's doing.
+    /// The contents differ only in ways that change automatically.
     Restless,
-    /// They differ.
     #[default]
     Differs,
-    /// They are sealed under other keys, and were not compared.
+    /// The contents are encrypted with different keys and were not compared.
     Unknown,
 }
 
-/// Where an item belongs within its source.
+/// The namespace or folder and the application to which an item belongs.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize)]
 pub struct Home {
-    /// Its namespace, or its topmost folder.
+    /// The item's namespace or top-level folder.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub within: Option<String>,
-    /// The application or the owner that it names.
+    /// The application or owner that the item names.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub app: Option<String>,
 }
 
-/// One change, for people. No secret value is in it.
+/// One change, rendered for display. Contains no secret values.
 #[derive(Debug, Clone, Default, Serialize)]
 pub struct Told {
-    /// Each begins with `-` (was), `+` (is), `~` (differs), `?` (may differ), `@` (where) or a space.
+    /// Each line starts with `-` (old), `+` (new), `~` (differs), `?` (may differ), `@` (location)
+    /// or a space.
     pub lines: Vec<String>,
-    /// How many lines were left out at the end.
+    /// Number of lines truncated from the end.
     #[serde(skip_serializing_if = "is_zero")]
     pub more_lines: usize,
-    /// Why its content has no lines.
+    /// Explains why the content has no diff lines.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub note: Option<String>,
-    /// Of its content.
+    /// Result of the content comparison.
     #[serde(skip)]
     pub likeness: Likeness,
-    /// Whether other attributes than its time differ.
+    /// Whether attributes other than the modification time differ.
     #[serde(skip)]
     pub has_other_attributes: bool,
-    /// Where it belongs, if that was asked for.
+    /// The item's group, if requested.
     #[serde(skip)]
     pub home: Home,
-    /// Equal for changes that read the same, wherever in their items they are.
+    /// Fingerprint that is equal for identical changes, regardless of their position in the item.
     #[serde(skip)]
     pub mark: [u8; 32],
-    /// The point of which its content could not be had, and why.
+    /// The backup from which the content could not be read, and the reason.
     #[serde(skip)]
     pub unread: Option<(Sequence, String)>,
 }
@@ -79,23 +80,24 @@ const fn is_zero(number: &usize) -> bool {
 }
 
 impl Told {
-    /// Of contents that differ in these lines.
+    /// Creates a change with diff lines.
     pub(crate) fn of(lines: Vec<String>) -> Self {
         Self { lines, ..Self::default() }
     }
 
-    /// Of contents that have no lines.
+    /// Creates a change with a note instead of diff lines.
     pub(crate) fn noted(likeness: Likeness, note: impl Into<String>) -> Self {
         Self { likeness, note: Some(note.into()), ..Self::default() }
     }
 
-    /// Whether it may be somebody's doing: more than times, counters, or bytes of a snapshot.
+    /// Returns whether a user may have made the change, because more than timestamps, counters or
+    /// snapshot bytes differ.
     #[must_use]
     pub fn is_act(&self) -> bool {
         self.has_other_attributes || matches!(self.likeness, Likeness::Differs | Likeness::Unknown)
     }
 
-    /// With the mark of its lines, and then cut down unless all is asked for.
+    /// Computes the fingerprint, then truncates the lines unless `is_full` is set.
     pub(super) fn finished(mut self, is_full: bool) -> Self {
         let is_telling = |line: &&String| !line.starts_with(' ') && !line.starts_with("@@");
         self.mark = mark(&[], self.lines.iter().filter(is_telling));
@@ -107,7 +109,7 @@ impl Told {
         self
     }
 
-    /// Puts the lines of its attributes first, and completes its mark.
+    /// Prepends the attribute lines and includes them in the fingerprint.
     pub(super) fn add_attributes(&mut self, lines: Vec<String>) {
         self.mark = mark(&self.mark, lines.iter().chain(&self.note));
         self.has_other_attributes = !lines.is_empty();
@@ -118,12 +120,13 @@ impl Told {
 fn mark<'l>(before: &[u8], lines: impl Iterator<Item = &'l String>) -> [u8; 32] {
     let mut hasher = blake3::Hasher::new();
     hasher.update(before);
-    // No text has this byte.
+    // This byte never occurs in UTF-8, so it separates the lines.
     lines.for_each(|line| _ = hasher.update(line.as_bytes()).update(&[0xff]));
     hasher.finalize().into()
 }
 
-/// A line of at most some hundred characters. Of one that replaces another, those where they begin to differ.
+/// Shortens a line to about 200 characters. If it replaces another line, keeps the part where they
+/// start to differ.
 fn shortened(lines: &[String], place: usize) -> String {
     let line = &lines[place];
     let length = line.chars().count();
@@ -148,22 +151,22 @@ fn shortened(lines: &[String], place: usize) -> String {
     if end < length { text + "[...]" } else { text }
 }
 
-/// An item whose contents differ in two points.
+/// An item whose content differs between two backups.
 pub(crate) struct Differing {
-    /// As the newer has it.
+    /// The item in the newer backup.
     pub(crate) item: Item,
-    /// The older and the newer.
+    /// The old and the new content.
     pub(crate) contents: [Content; 2],
-    /// Whether it is kept among the keys.
+    /// Whether the item is stored as a key.
     pub(crate) is_key: bool,
 }
 
-/// What a point has beside an item, of the same source.
+/// Other items of the same source that a renderer needs from a backup.
 #[derive(Default)]
 pub(crate) struct Beside {
-    /// The record at its root.
+    /// The source's root record.
     pub(crate) root: Option<Item>,
-    /// Those of [`Telling::beside`] that are there.
+    /// The files listed in [`Telling::beside`] that exist.
     pub(crate) files: Vec<(&'static str, Content)>,
 }
 
@@ -173,21 +176,22 @@ impl Beside {
     }
 }
 
-/// How a kind of source tells the changes of its items.
+/// Renders the changes to the items of one source kind.
 #[derive(Debug)]
 pub(crate) struct Telling {
-    /// Whether an item is one of these, in a source with this record at its root.
+    /// Returns whether this renderer handles an item, given the root record of its source.
     pub(crate) knows: fn(&Item, Option<&Item>) -> bool,
-    /// Files of the same source that `tell` needs.
+    /// Files of the same source that rendering needs.
     pub(crate) beside: &'static [&'static str],
-    /// One for each of some items of one source, from the older and the newer point.
+    /// Renders each of the given items of one source, using context from the older and the newer
+    /// backup.
     pub(crate) tell: fn(&[Differing], &[Beside; 2]) -> Vec<Told>,
-    /// Where an item belongs; its content is empty unless `home_reads`.
+    /// Returns an item's group. The content argument is empty unless `home_reads` is set.
     pub(crate) home: fn(&Item, &[u8]) -> Home,
     pub(crate) home_reads: bool,
 }
 
-/// Of all that no kind knows better.
+/// The fallback renderer, for items that no source kind handles.
 pub(super) static FILES: Telling = Telling {
     knows: |_, _| true,
     beside: &[],
@@ -196,7 +200,7 @@ pub(super) static FILES: Telling = Telling {
     home_reads: false,
 };
 
-/// Within the first folders of its path, so many at most.
+/// Groups an item by the first `depth` folders of its path.
 pub(crate) fn in_folder(item: &Item, depth: usize) -> Home {
     let path = String::from_utf8_lossy(&item.key.path);
     let mut parts: Vec<&str> = path.split('/').collect();
@@ -219,7 +223,7 @@ fn of_file(file: &Differing) -> Told {
     }
 }
 
-/// An older and a newer size.
+/// Formats an old and a new size.
 pub(super) fn sizes([old, new]: [u64; 2]) -> String {
     match old == new {
         true => format!("same size, {}", ByteCount::new(new)),
@@ -231,7 +235,7 @@ fn text_of(bytes: &[u8]) -> Option<&str> {
     std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'))
 }
 
-/// The lines that differ, among some that do not.
+/// Returns a line diff with context.
 pub(super) fn of_texts(old: &str, new: &str) -> Vec<String> {
     let diff = TextDiff::configure().timeout(COMPARING_MAX).diff_lines(old, new);
     let is_end_other = old.ends_with('\n') != new.ends_with('\n');

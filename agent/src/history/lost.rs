@@ -1,14 +1,15 @@
-//! Which point has things as they were before they were all lost. Pure.
+//! Finds the last backup from before a set of items was lost. Performs no I/O.
 
 use proto_types::Sequence;
 
 use super::Seen;
 
-/// What went within so long of the rest went with it, and was not deleted on purpose.
+/// Items deleted within this time of the rest are treated as part of the loss, not as deleted on
+/// purpose.
 const FALL_MILLIS: u64 = 60_000;
 
-/// Of points, newest first, the last that has any; or one shortly before it that has more, for points follow each
-/// deletion within seconds.
+/// Returns the newest backup that has any of the items, given backups newest first. Prefers a
+/// slightly older one that has more, because a backup follows each deletion within seconds.
 #[must_use]
 pub fn last_before_loss(seen: &[Seen]) -> Option<Sequence> {
     let points =
@@ -42,9 +43,9 @@ mod tests {
     fn points_that_were_made_while_things_went_one_by_one_are_passed_over() {
         for (seconds_and_items, expected) in [
             (&[(900, 0), (800, 0), (798, 2), (795, 7), (100, 9), (50, 3)][..], Some(4)),
-            // Somebody deleted two, long before the rest went.
+            // Two items were deleted long before the rest.
             (&[(800, 0), (300, 7), (100, 9)], Some(1)),
-            // No point saw the loss.
+            // No backup recorded the loss.
             (&[(800, 7), (799, 9)], Some(0)),
             (&[(800, 0)], None),
         ] {

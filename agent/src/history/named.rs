@@ -1,4 +1,5 @@
-//! What people call an item of a point: a file by its path, all else as its kind of source says. Pure.
+//! Matches user-supplied names against backup items: files by path, and other items by the rules of
+//! their source kind. Performs no I/O.
 
 use std::sync::Arc;
 
@@ -10,14 +11,14 @@ use crate::patterns::Patterns;
 use crate::sources::directory::restore::led_to;
 use crate::sources::{Kind, Name};
 
-/// One way to write each letter with its accents: names from other systems have others.
+/// Unicode normalization, because other systems may encode accented letters differently.
 const NFC: ComposingNormalizerBorrowed<'static> = ComposingNormalizerBorrowed::new_nfc();
 
-/// The name of one item, or of several, as somebody wrote it.
+/// A user-supplied name or pattern for one or more items.
 #[derive(Debug, Clone)]
 pub struct Named {
     text: String,
-    /// The text as a pattern, where it is one: a name may look like half of one.
+    /// The text as a glob, if it is a valid one. A literal name may look like a malformed glob.
     pattern: Patterns,
     source: Option<String>,
     namespaces: Vec<String>,
@@ -25,7 +26,8 @@ pub struct Named {
 }
 
 impl Named {
-    /// An item called so, of one source where one is given; with namespaces only objects in them.
+    /// Creates a matcher, optionally limited to one source. With `namespaces`, only objects in them
+    /// match.
     #[must_use]
     pub fn new(text: &str, source: Option<&str>, namespaces: &[String]) -> Self {
         let text = text.trim_start_matches("./");
@@ -38,13 +40,13 @@ impl Named {
         }
     }
 
-    /// The same name, which may use the plurals, short names and categories of these Kubernetes kinds.
+    /// Lets the name use the plurals, short names and categories of these Kubernetes kinds.
     #[must_use]
     pub fn with_kinds(self, kinds: Arc<KindCatalog>) -> Self {
         Self { kinds, ..self }
     }
 
-    /// Whether an item is called so.
+    /// Returns whether the item matches.
     #[must_use]
     pub fn is(&self, item: &Item) -> bool {
         let path = &item.key.path;
@@ -56,15 +58,16 @@ impl Named {
             return (items.is_called)(path, Name { text, pattern, namespaces, kinds });
         }
         let is_path = |path: &[u8]| path == self.text.as_bytes() || self.pattern.matches(path);
-        // Restored into a directory, each of several sources is beneath its name.
+        // When several sources are restored into a directory, each is placed under its name.
         let in_source = || is_path(&[item.key.source.as_bytes(), b"/", path].concat());
         self.namespaces.is_empty()
             && (is_path(path) || self.text.starts_with(&item.key.source) && in_source())
     }
 }
 
-/// The file of a point that somebody most likely meant, of none of whose items it is the name: by way of a link,
-/// with the directory before it where its source is, in other letters, or with an accent written in another way.
+/// Suggests the file that a user most likely meant by a name that matches nothing. Tries symbolic
+/// links, a path that includes the source's directory, a different letter case and a different
+/// Unicode normalization.
 #[must_use]
 pub fn nearest<'m>(text: &str, items: &'m [Item]) -> Option<&'m Item> {
     let text = text.trim_end_matches('/');
@@ -168,7 +171,7 @@ mod tests {
             ("/srv/app/conf/db.yaml", Some("conf/db.yaml")),
             ("app/conf/", None),
             ("current/hosts", Some("v2/hosts")),
-            // As a Mac writes it.
+            // The decomposed form that macOS uses.
             ("Menu\u{308}.txt", Some("Menü.txt")),
             ("readme", Some("README")),
             ("CONF/DB.yaml", Some("conf/db.yaml")),

@@ -1,4 +1,4 @@
-//! An item as two points have it, and what their manifests alone say of the difference. Pure.
+//! Compares an item between two backups, using only their manifests. Performs no I/O.
 
 use bundle::{Item, ItemKind, Location, Piece};
 
@@ -6,45 +6,43 @@ use crate::archives::about;
 use crate::point_store::PointInfo;
 use crate::stored_text;
 
-/// How an item differs from what the points before had.
+/// How an item differs from the earlier backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, serde::Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Change {
-    /// It was not there before.
     Added,
-    /// Its content is another.
+    /// The content differs.
     Changed,
-    /// Only mode, owner, times, links or extended attributes are others.
+    /// Only the mode, owner, times, links or extended attributes differ.
     Attributes,
-    /// It was sealed with other keys, so that only its content can tell.
+    /// The item is encrypted with different keys, so only its content can show whether it changed.
     Sealed,
-    /// It is gone.
     Deleted,
 }
 
-/// An item that two points may hold differently.
+/// An item that may differ between two backups.
 #[derive(Debug, Clone)]
 pub struct Pair {
-    /// As the newer has it; as the older, where it is gone.
+    /// The item in the newer backup, or in the older one if it was deleted.
     pub item: Item,
-    /// As the older has it, where both do.
+    /// The item in the older backup, if both have it.
     pub before: Option<Item>,
-    /// What the manifests say.
+    /// The kind of change according to the manifests.
     pub change: Change,
 }
 
-/// Whether equal contents have equal ids in two points.
+/// Returns whether equal contents have equal blob IDs in both backups.
 pub(crate) fn have_same_keys(one: &PointInfo, other: &PointInfo) -> bool {
     (one.cluster, one.lineage) == (other.cluster, other.lineage)
 }
 
-/// Whether any of its content is in the key bundle.
+/// Returns whether any of the item's content is in the key bundle.
 pub(super) fn is_key(item: &Item) -> bool {
     item.content.iter().any(|piece| matches!(piece, Piece::Blob { location: Location::Key, .. }))
 }
 
 impl Pair {
-    /// None where nothing differs, or nobody asks for it.
+    /// Compares the two items. Returns `None` if they are equal or not selected by `wanted`.
     pub(crate) fn of(
         (old, new): (Option<&Item>, Option<&Item>),
         has_same_keys: bool,
@@ -64,7 +62,7 @@ impl Pair {
         Some(Self { item, before: new.and(old).cloned(), change })
     }
 
-    /// As the older and the newer point have it.
+    /// Returns the item in the older and in the newer backup.
     #[must_use]
     pub fn sides(&self) -> [Option<&Item>; 2] {
         match self.change {
@@ -73,7 +71,7 @@ impl Pair {
         }
     }
 
-    /// What differs beside content and time, a line each.
+    /// Describes the differences other than content and time, one per line.
     pub(super) fn attribute_lines(&self) -> Vec<String> {
         let (Some(old), new) = (&self.before, &self.item) else { return Vec::new() };
         let said = |item: &Item| {
@@ -89,7 +87,7 @@ impl Pair {
         let differing = said(old).into_iter().zip(said(new)).filter(|(old, new)| old != new);
         let mut lines: Vec<String> =
             differing.map(|((name, old), (_, new))| format!("~ {name}: {old} -> {new}")).collect();
-        // Those of a record are its content.
+        // A record's extended attributes are its content.
         if old.kind != ItemKind::Record && new.kind != ItemKind::Record {
             let mut names: Vec<&[u8]> = Vec::new();
             for (one, other) in [(old, new), (new, old)] {

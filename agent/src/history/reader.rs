@@ -1,5 +1,7 @@
-//! Manifests and contents of any point of a cluster, read through one that is opened: with its keys as far as these
-//! go back, and then with those of the point's own key bundle. Only the opened one has a lease, so others may go.
+//! Reads the manifests and contents of any of a cluster's backups through one opened backup.
+//!
+//! It uses that backup's keys as far back as they reach, and then each backup's own key bundle.
+//! Only the opened backup has a read lease, so the others may be pruned.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -17,13 +19,13 @@ use crate::heads::KnownHeads;
 use crate::opened::{Claims, OpenedPoint, Opener, PointError, opening, unlock};
 use crate::point_store::{COPIES_TRIED_MAX, PointInfo, RangeRead, coalesce, read_all, read_whole};
 
-/// Ranges that are fetched at the same time. Most are one small object.
+/// Number of ranges fetched concurrently. Most hold one small object.
 const RANGES_AT_ONCE: usize = 16;
 
-/// The bytes of an item.
+/// The plaintext of an item.
 pub(crate) type Content = Zeroizing<Vec<u8>>;
 
-/// What one manifest says.
+/// A decrypted manifest.
 pub(super) struct Part {
     pub(super) claims: Claims,
     pub(super) signer: SigningPublicKey,
@@ -33,7 +35,7 @@ pub(super) struct Part {
     pub(super) metadata: Arc<SourceMetadata>,
 }
 
-/// What a key bundle holds.
+/// The contents of a key bundle.
 #[derive(Clone)]
 struct Keys {
     keyring: Arc<Keyring>,
@@ -41,16 +43,16 @@ struct Keys {
     signer: SigningPublicKey,
 }
 
-/// Reads the points of one cluster.
+/// Reads the backups of one cluster.
 pub struct Reader<'a> {
     pub(super) through: &'a OpenedPoint,
     others: Option<(Vec<&'a Opener>, &'a KnownHeads)>,
-    /// Those that were opened so far, by their key bundles.
+    /// The keys decrypted so far, by key bundle ID.
     keys: Mutex<Vec<(BundleId, Keys)>>,
 }
 
 impl<'a> Reader<'a> {
-    /// Of this point alone.
+    /// Creates a reader for this backup only.
     #[must_use]
     pub fn of(through: &'a OpenedPoint) -> Self {
         let (keyring, secrets) = (through.keyring().clone(), through.secrets().clone());
@@ -58,13 +60,15 @@ impl<'a> Reader<'a> {
         Self { through, others: None, keys: Mutex::new(vec![(through.info().key_bundle, keys)]) }
     }
 
-    /// Of the other points of its cluster too, as far as its own keys or one of these open them.
+    /// Creates a reader for all of the cluster's backups that this backup's keys or one of
+    /// `openers` can decrypt.
     #[must_use]
     pub fn with(through: &'a OpenedPoint, openers: Vec<&'a Opener>, heads: &'a KnownHeads) -> Self {
         Self { others: Some((openers, heads)), ..Self::of(through) }
     }
 
-    /// Whether any point that was read so far is signed by a key that an operator here has replaced.
+    /// Returns whether any backup read so far is signed with a key that a user has replaced in the
+    /// local pin store.
     #[must_use]
     pub fn has_met_replaced_signer(&self) -> bool {
         let cluster = self.through.info().cluster;
@@ -78,7 +82,7 @@ impl<'a> Reader<'a> {
         look(&mut self.keys.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The keys of a point, from its own key bundle.
+    /// Loads a backup's keys from its own key bundle.
     async fn keys_of(&self, info: &PointInfo) -> Result<Keys, PointError> {
         let is_its = |(id, _): &&(BundleId, Keys)| *id == info.key_bundle;
         if let Some((_, keys)) = self.known(|all| all.iter().find(is_its).cloned()) {
@@ -88,7 +92,7 @@ impl<'a> Reader<'a> {
         let wraps = read_whole(store, info.wraps).await?;
         let sealed = read_whole(store, info.key_bundle).await?;
         let known = self.others.as_ref().and_then(|(_, heads)| heads.cluster(info.cluster));
-        // The newest keyring remembers the KEKs before its own.
+        // The newest keyring also has the former KEKs.
         let former = Opener::Keyring(self.through.keyring().clone());
         let mut unlocked = unlock(info, &former, known, &wraps, &sealed);
         for opener in self.others.iter().flat_map(|(openers, _)| openers) {
@@ -104,7 +108,7 @@ impl<'a> Reader<'a> {
         Ok(keys)
     }
 
-    /// A manifest that a point needs; with `wanted` only those of its items.
+    /// Reads a manifest that a backup needs, keeping only the items selected by `wanted`, if given.
     pub(super) async fn manifest(
         &self,
         id: BundleId,
@@ -120,7 +124,7 @@ impl<'a> Reader<'a> {
         };
         for (_, keys) in self.known(|all| all.clone()).into_iter().rev() {
             match open(keys).await? {
-                // Older than what these keys go back to, or of the time before they were lost.
+                // The manifest is older than these keys reach back, or predates a key loss.
                 Err(
                     OpenError::UnknownDek(_) | OpenError::Header(HeaderError::WrongSigner { .. }),
                 ) => {}
@@ -130,7 +134,7 @@ impl<'a> Reader<'a> {
         open(self.keys_of(info).await?).await?.map_err(opening("cannot read the manifest"))
     }
 
-    /// Keys of which `has` is true: any that are known, or else the point's own.
+    /// Returns already loaded keys that satisfy `has`, or else the backup's own keys.
     async fn keys_with(
         &self,
         info: &PointInfo,
@@ -142,10 +146,10 @@ impl<'a> Reader<'a> {
         }
     }
 
-    /// The contents of items, each of its point; or why one cannot be had. A blob is fetched once.
+    /// Reads the content of each item from its backup, or returns the reason why it is unreadable.
+    /// Each blob is fetched once.
     ///
-    /// # Errors
-    /// When the fleet does not answer.
+    /// Fails if the coordinators are unreachable.
     pub(crate) async fn contents(
         &self,
         items: &[(&PointInfo, &Item)],
@@ -238,8 +242,11 @@ impl<'a> Reader<'a> {
     }
 }
 
-/// The outer error ends all reading: what does not answer now says nothing of a point. A bundle that is not found was
-/// asked for at every coordinator by then: its point was removed, or it is lost.
+/// Separates transient errors, which abort all reading (outer), from permanent errors of one backup
+/// (inner).
+///
+/// A missing bundle is permanent: every coordinator has been asked by then, so its backup was
+/// pruned or it is lost.
 pub(super) fn lasting<T>(found: Result<T, PointError>) -> Result<Result<T, String>, PointError> {
     match found {
         Err(error) if error.code().is_retryable() && error.code() != Code::BundleNotFound => {

@@ -1,5 +1,5 @@
-//! Puts changes in lines: decides which contents that takes, fetches them some megabytes at a time, and has each kind
-//! of source say what differs.
+//! Renders changes as diff lines. Determines which contents are needed, fetches them a few
+//! megabytes at a time, and passes them to the renderer of each source kind.
 
 use std::collections::{BTreeSet, HashSet};
 
@@ -16,42 +16,40 @@ use crate::opened::PointError;
 use crate::point_store::PointInfo;
 use crate::sources::KINDS;
 
-/// Larger contents have no lines. No object of Kubernetes is larger.
+/// Maximum content size for a line diff. No Kubernetes object is larger.
 const TEXT_BYTES_MAX: u64 = 2 << 20;
-/// Larger ones under different keys are not compared.
+/// Maximum size for comparing contents that are encrypted with different keys.
 const COMPARED_BYTES_MAX: u64 = 32 << 20;
-/// A larger snapshot is not opened.
+/// Maximum size of a snapshot that is opened for a diff.
 const BESIDE_BYTES_MAX: u64 = 64 << 20;
-/// What is fetched together, unless one item takes more.
+/// Size of one fetch batch, unless a single item is larger.
 const BATCH_BYTES: u64 = 16 << 20;
-/// All that one call fetches.
+/// Maximum total bytes fetched by one call.
 const ALL_BYTES_MAX: u64 = 1 << 30;
 
-/// One of two points that are compared.
+/// One of the two backups in a comparison.
 #[derive(Clone, Copy)]
 pub struct Side<'a> {
-    /// What reads it.
     pub reader: &'a Reader<'a>,
-    /// The point.
     pub info: &'a PointInfo,
-    /// What it has beside the items that differ, sorted.
+    /// Context items that rendering needs in addition to the differing ones, sorted.
     pub beside: &'a [Item],
 }
 
-/// What differs between an older and a newer point.
+/// The differences between an older and a newer backup.
 pub struct Comparison<'a> {
-    /// The older and the newer.
+    /// The older and the newer backup.
     pub sides: [Side<'a>; 2],
-    /// In the order of their keys.
+    /// The differing items, in key order.
     pub pairs: &'a [Pair],
 }
 
-/// How much is told.
+/// Controls the level of detail.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct Detail {
-    /// All lines, however many and long they are.
+    /// Do not truncate the number or length of lines.
     pub is_full: bool,
-    /// Where each item belongs.
+    /// Determine each item's group.
     pub has_homes: bool,
 }
 
@@ -63,7 +61,7 @@ fn key_in(source: &str, path: &str) -> ItemKey {
     ItemKey { source: source.to_owned(), path: path.as_bytes().to_vec() }
 }
 
-/// The items of a point that it takes to put these pairs in lines, sorted.
+/// Returns the context items that are needed to render `pairs`, sorted.
 pub(crate) fn beside<'i>(pairs: &[Pair], get: impl Fn(&ItemKey) -> Option<&'i Item>) -> Vec<Item> {
     let items = pairs.iter().flat_map(Pair::sides).flatten();
     let sources: BTreeSet<&str> = items.map(|item| item.key.source.as_str()).collect();
@@ -80,18 +78,18 @@ pub(crate) fn beside<'i>(pairs: &[Pair], get: impl Fn(&ItemKey) -> Option<&'i It
     found
 }
 
-/// One pair for which something is fetched.
+/// A pair whose content must be fetched.
 struct Task<'a> {
-    /// Its place in its comparison.
+    /// Index of the pair in its comparison.
     place: usize,
     pair: &'a Pair,
     is_key: bool,
-    /// Whether its contents are compared, and not only read for its home.
+    /// Whether the contents are compared, rather than read only to determine the item's group.
     is_compared: bool,
 }
 
 impl<'a> Task<'a> {
-    /// The items to fetch, with their sides.
+    /// Returns the items to fetch, each with its side.
     fn needs(&self) -> impl Iterator<Item = (usize, &'a Item)> + use<'a> {
         let sides = self.pair.sides().into_iter().enumerate();
         let there: Vec<_> = sides.filter_map(|(side, item)| Some((side, item?))).collect();
@@ -100,16 +98,16 @@ impl<'a> Task<'a> {
     }
 }
 
-/// Pairs of one source and one comparison, which one kind tells together.
+/// Pairs of one source and one comparison, which one renderer handles together.
 struct Job<'a> {
     number: usize,
     sides: [Side<'a>; 2],
     telling: &'static Telling,
     roots: [Option<&'a Item>; 2],
-    /// Files beside the pairs, with their sides.
+    /// Context files, each with its side.
     beside: Vec<(usize, &'static str, &'a Item)>,
     tasks: Vec<Task<'a>>,
-    /// Of the tasks.
+    /// Total content size of the tasks.
     bytes: u64,
 }
 
@@ -119,12 +117,13 @@ impl Job<'_> {
     }
 }
 
-/// What each pair of each comparison reads as. Where there is too much to fetch, the first ones have lines.
+/// Renders each pair of each comparison. If there is too much to fetch, only the first pairs get
+/// diff lines.
 ///
-/// # Errors
-/// When the fleet does not answer. Content that is damaged or gone is told of instead.
+/// Fails if the coordinators are unreachable. Damaged or pruned content is reported in the result
+/// instead.
 pub async fn tell(all: &[Comparison<'_>], detail: Detail) -> Result<Vec<Vec<Told>>, PointError> {
-    // What is a key in one of these points is one in all.
+    // An item that is a key in any of these backups is treated as a key in all of them.
     let items = all.iter().flat_map(|of| of.pairs).flat_map(Pair::sides).flatten();
     let keys: HashSet<&ItemKey> = items.filter(|item| is_key(item)).map(|item| &item.key).collect();
     let (mut told, mut jobs) = (Vec::new(), Vec::new());
@@ -157,7 +156,7 @@ pub async fn tell(all: &[Comparison<'_>], detail: Detail) -> Result<Vec<Vec<Told
     Ok(told)
 }
 
-/// What the manifests alone say of each pair; and jobs for those of which contents say more.
+/// Renders each pair from the manifests alone, and adds jobs for the pairs whose content is needed.
 fn plan<'a>(
     number: usize,
     Comparison { sides, pairs }: &Comparison<'a>,
@@ -175,13 +174,14 @@ fn plan<'a>(
         let telling = tellings().find(is_known);
         let is_key_there = |side: &Side<'_>| {
             let point = side.reader.through;
-            // A safety file has its keys among all else.
+            // A safety file stores its keys together with all other data.
             point.is_safety_file()
                 || find(&point.manifest().items, &pair.item.key).is_some_and(is_key)
         };
         let is_key = pair.sides().iter().flatten().any(|item| keys.contains(&item.key))
             || sides.iter().any(is_key_there)
-            // Beside a server's state is what opens it. So is an item that was of another kind.
+            // The files next to a server's snapshot hold its keys. An item that used to be of
+            // another kind is also treated as a key.
             || telling.is_none()
                 && (root.is_some() || pair.sides().iter().flatten().any(|item| is_told(item, root)));
         let (mut told, is_compared) = outline(pair, telling.is_some(), is_key, root.is_some());
@@ -209,7 +209,8 @@ fn plan<'a>(
                     && job.tasks[0].pair.item.key.source == pair.item.key.source
                     && job.bytes + bytes <= BATCH_BYTES
             };
-            // Mounts lie between secrets, and one opening of a snapshot is to serve them all.
+            // Mounts are interleaved with secrets, and the snapshot should be opened only once for
+            // all of them.
             if let Some(job) = jobs.iter_mut().rev().take(KINDS.len()).find(has_room) {
                 job.bytes += bytes;
                 job.tasks.push(task);
@@ -227,8 +228,10 @@ fn is_told(item: &Item, root: Option<&Item>) -> bool {
     tellings().any(|of| (of.knows)(item, root))
 }
 
-/// What is said of a pair's content without reading it, and whether to read it. `is_told`: its kind of source has
-/// lines for it. `is_of_server`: its source has a record at its root.
+/// Renders a pair without reading its content, and returns whether to read it.
+///
+/// `is_told` means that the source kind has a renderer for the item. `is_of_server` means that the
+/// source has a root record.
 fn outline(pair: &Pair, is_told: bool, is_key: bool, is_of_server: bool) -> (Told, bool) {
     let said = |likeness, note: &str| (Told::noted(likeness, note), false);
     let bare = |likeness| Told { likeness, ..Told::default() };
@@ -261,10 +264,11 @@ fn too_large(old: u64, new: u64) -> Told {
     Told::noted(Likeness::Differs, note)
 }
 
-/// The content of an item; or of which point it cannot be had, and why.
+/// An item's content, or the backup from which it could not be read and the reason.
 type Fetched = Result<Content, (Sequence, String)>;
 
-/// Fetches what some jobs need: of each, what is beside its tasks, and then what these need.
+/// Fetches the contents for `jobs`: for each job, first its context files and then the items of its
+/// tasks.
 async fn fetch(jobs: &[Job<'_>]) -> Result<Vec<Fetched>, PointError> {
     let mut wanted: Vec<(Side<'_>, &Item)> = Vec::new();
     for job in jobs {
@@ -285,7 +289,7 @@ async fn fetch(jobs: &[Job<'_>]) -> Result<Vec<Fetched>, PointError> {
     Ok(fetched.into_iter().flatten().collect())
 }
 
-/// Does some jobs, and notes what they find.
+/// Runs `jobs` and stores their results in `all`.
 async fn run(jobs: &[Job<'_>], detail: Detail, all: &mut [Vec<Told>]) -> Result<(), PointError> {
     let mut fetched = fetch(jobs).await?.into_iter();
     let (mut works, mut places) = (Vec::new(), Vec::new());

@@ -1,4 +1,5 @@
-//! When items changed, from what the points of a cluster hold of them. Points may be missing anywhere. Pure.
+//! Builds a timeline of item changes from a cluster's backups. Backups may be missing anywhere in
+//! the sequence. Performs no I/O.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -9,73 +10,75 @@ use super::pair::have_same_keys;
 use super::{Change, Items, Pair, Seen, Wanted, beside};
 use crate::point_store::PointInfo;
 
-/// A point, without its items.
+/// A backup's metadata, without its items.
 #[derive(Debug, Clone)]
 pub struct Point {
-    /// What the store says of it.
+    /// Metadata reported by the store.
     pub info: PointInfo,
-    /// What its manifest says was proved.
+    /// The status of each source, according to the manifest.
     pub proofs: Vec<Proof>,
     predecessor: Option<BundleId>,
 }
 
 impl Point {
-    /// Whether it has a manifest of its own, which names this one as the one before.
+    /// Returns whether the backup has its own manifest, which names `manifest` as its predecessor.
     fn comes_after(&self, manifest: BundleId) -> bool {
         !self.info.is_unchanged() && self.predecessor == Some(manifest)
     }
 
-    /// What was proved of a source.
+    /// Returns the status of a source.
     #[must_use]
     pub fn proof(&self, source: &str) -> Option<&ProofState> {
         self.proofs.iter().find(|proof| proof.source == source).map(|proof| &proof.state)
     }
 }
 
-/// From one point that was read to the next.
+/// The changes between two consecutive backups that were read.
 #[derive(Debug, Clone)]
 pub struct Step {
-    /// The newer point, by its place; the older one has the place after it.
+    /// Index of the newer backup. The older one has the next index.
     pub newer: usize,
-    /// What differs, in the order of keys.
+    /// The differing items, in key order.
     pub pairs: Vec<Pair>,
-    /// What the older and the newer point have beside, by which that is put in lines.
+    /// Context items from the older and the newer backup, which rendering needs.
     pub beside: [Vec<Item>; 2],
 }
 
-/// Points in a row in which an item was the same, or was not there.
+/// A run of consecutive backups in which an item was unchanged or absent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Stretch<'t> {
-    /// What was new in the first of them.
+    /// The change that started the run.
     pub change: Change,
-    /// The first point, by its place among those that were read.
+    /// Index of the run's first backup among those that were read.
     pub first: usize,
-    /// The last one.
+    /// Index of the run's last backup.
     pub last: usize,
-    /// The item in them; as it was before, where they lack it.
+    /// The item in these backups, or its previous state if they lack it.
     pub item: &'t Item,
-    /// The places of its step and of its pair in that; none in the oldest point.
+    /// Indexes of the step and of the pair within it. `None` if the run starts in the oldest
+    /// backup.
     pub pair: Option<(usize, usize)>,
 }
 
-/// The changes of a cluster. It grows with them and with the points, and keeps one list of items.
+/// A cluster's change history. Memory use grows with the number of changes and backups, and only
+/// one item list is kept.
 pub struct Timeline {
-    /// Every point that was read, newest first.
+    /// Every backup that was read, newest first.
     pub points: Vec<Point>,
-    /// Those in which something that is looked for differs, newest first.
+    /// The steps in which a selected item changed, newest first.
     pub steps: Vec<Step>,
     oldest: Items,
     wanted: Wanted,
 }
 
 impl Timeline {
-    /// Of no point yet.
+    /// Creates an empty timeline.
     #[must_use]
     pub fn new(wanted: Wanted) -> Self {
         Self { points: Vec::new(), steps: Vec::new(), oldest: Items::default(), wanted }
     }
 
-    /// Adds a point that is older than all so far.
+    /// Adds a backup that is older than all added so far.
     pub fn add_older(&mut self, Seen { info, items, proofs, predecessor, .. }: Seen) {
         if let Some(newer) = self.points.last() {
             let has_same_keys = have_same_keys(&info, &newer.info);
@@ -92,8 +95,8 @@ impl Timeline {
         self.oldest = items;
     }
 
-    /// Whether a point that is not here may be the first that had what this one has: points before it are gone or
-    /// unread, and not only such as were equal to the one before them.
+    /// Returns whether a missing backup may have been the first with this backup's content. That is
+    /// the case if preceding backups are pruned or unread, unless they were all unchanged.
     #[must_use]
     pub fn follows_gap(&self, place: usize) -> bool {
         let point = &self.points[place];
@@ -108,14 +111,15 @@ impl Timeline {
         }
     }
 
-    /// When what is new in a point was first saved: after one moment, where there is a gap, and at the latest at another.
+    /// Returns when a backup's changes were first saved: a lower bound if there is a gap, and an
+    /// upper bound.
     #[must_use]
     pub fn time_of(&self, place: usize) -> (Option<LogTime>, LogTime) {
         let older = self.points.get(place + 1).filter(|_| self.follows_gap(place));
         (older.map(|older| older.info.committed_ms), self.points[place].info.committed_ms)
     }
 
-    /// Whether that may have been from `since` to `until`.
+    /// Returns whether a backup's changes may have happened between `since` and `until`.
     #[must_use]
     pub fn is_within(&self, place: usize, since: LogTime, until: Option<LogTime>) -> bool {
         let (after, at) = self.time_of(place);
@@ -123,14 +127,14 @@ impl Timeline {
         at >= since && until.is_none_or(is_early)
     }
 
-    /// Forgets the steps of other times. Its stretches are of no use then.
+    /// Drops the steps outside the time range. Item runs are no longer meaningful afterward.
     pub fn keep_within(&mut self, since: LogTime, until: Option<LogTime>) {
         let mut steps = std::mem::take(&mut self.steps);
         steps.retain(|step| self.is_within(step.newer, since, until));
         self.steps = steps;
     }
 
-    /// The stretches of every item that any point has, newest first.
+    /// Returns the runs of every item in any backup, newest first.
     #[must_use]
     pub fn stretches(&self) -> BTreeMap<&ItemKey, Vec<Stretch<'_>>> {
         let of_steps = self.steps.iter().enumerate().flat_map(|(number, step)| {
@@ -148,7 +152,7 @@ impl Timeline {
         all
     }
 
-    /// What says by which point each stretch comes back.
+    /// Returns an index for choosing the backup from which to restore each run.
     #[must_use]
     pub fn ways_back(&self) -> WaysBack<'_> {
         let mut places: HashMap<&str, [Vec<usize>; 2]> = HashMap::new();
@@ -166,25 +170,26 @@ impl Timeline {
     }
 }
 
-/// By which point of a stretch its item comes back.
+/// The best backup of a run from which to restore its item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum WayBack<'t> {
-    /// The newest in which its source is proved.
+    /// The newest backup in which the source is complete.
     Proved(usize),
-    /// There is none: the newest in which it has not failed, and what is not proved.
+    /// There is no complete one. Holds the newest incomplete backup and the reason.
     Unproved(usize, &'t str),
-    /// It has failed in all of them; why in the newest.
+    /// The source failed in all of them. Holds the reason from the newest.
     Failed(&'t str),
 }
 
-/// Of each source the places of the points in which it is proved, and of those in which it is unproved.
+/// For each source, the indexes of the backups in which it is complete and of those in which it is
+/// incomplete.
 pub struct WaysBack<'t> {
     points: &'t [Point],
     places: HashMap<&'t str, [Vec<usize>; 2]>,
 }
 
 impl<'t> WaysBack<'t> {
-    /// Of one stretch.
+    /// Returns the best backup for one run.
     #[must_use]
     pub fn of(&self, stretch: &Stretch<'_>) -> WayBack<'t> {
         let source = stretch.item.key.source.as_str();

@@ -1,5 +1,5 @@
-//! A recovery point in the fleet, read under a lease from any coordinator. A stream that breaks
-//! is continued at another coordinator where it stopped.
+//! Reads a backup from any coordinator under a read lease. A broken stream resumes at the same
+//! offset on another coordinator.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,13 +19,13 @@ use tonic::Streaming;
 use super::lease::ReadLease;
 use super::{Offered, PointInfo, PointSelector, PointStore, StoreError};
 
-/// A coordinator that sends nothing for so long is given up.
+/// Time without data after which a coordinator is abandoned.
 const SILENCE_MAX: Duration = Duration::from_secs(20);
-/// Tries without a single byte before an error is final.
+/// Maximum consecutive retries that deliver no data before an error is returned.
 const FRUITLESS_TRIES_MAX: u32 = 20;
 const RETRY_DELAY: Duration = Duration::from_millis(250);
 
-/// One point of one cluster, in the fleet.
+/// A backup stored on the coordinators.
 pub struct FleetPointStore {
     client: Arc<FleetClient>,
     info: PointInfo,
@@ -35,10 +35,9 @@ pub struct FleetPointStore {
 }
 
 impl FleetPointStore {
-    /// Finds a point by a linearizable read and takes a read lease on what it needs.
+    /// Finds a backup with a linearizable read and takes a read lease on its bundles.
     ///
-    /// # Errors
-    /// `CLUSTER_NOT_FOUND`, `POINT_NOT_FOUND`, or what a call to the fleet may end with.
+    /// Fails with `CLUSTER_NOT_FOUND`, `POINT_NOT_FOUND` or an RPC error.
     pub async fn open(
         client: Arc<FleetClient>,
         cluster: &str,
@@ -89,7 +88,8 @@ impl FleetPointStore {
         Ok(Self { client, info, signing_key, lease, offered_as: selector.offered_as() })
     }
 
-    /// The signing key that the fleet says the cluster has. A claim, until compared with a pin.
+    /// Returns the cluster's signing key according to the coordinators. It is unverified until it
+    /// is compared with a pin.
     #[must_use]
     pub const fn claimed_signing_key(&self) -> &SigningPublicKey {
         &self.signing_key
@@ -119,7 +119,7 @@ async fn get_point(
         .await
 }
 
-/// Has the fleet keep a point until then.
+/// Places a hold on a backup until the given time.
 pub(crate) async fn hold(
     client: &FleetClient,
     cluster: &str,
@@ -167,7 +167,8 @@ impl PointStore for FleetPointStore {
     fn suspect(&self, bundle: BundleId) -> BoxFuture<'_, ()> {
         Box::pin(async move {
             self.client.turn();
-            // Read in full, a coordinator verifies its copy and repairs it from a peer.
+            // Reading the whole bundle makes the coordinator verify its copy and repair it from a
+            // peer.
             let mut stream = self.read(bundle, 0, 0);
             while let Some(chunk) = stream.next().await {
                 if let Err(error) = chunk {
@@ -189,12 +190,12 @@ impl PointStore for FleetPointStore {
     }
 }
 
-/// One read that survives broken streams.
+/// A bundle read that resumes after a broken stream.
 struct Reading<'a> {
     store: &'a FleetPointStore,
     bundle: BundleId,
     offset: u64,
-    /// Where to stop; of a read to the end it is known once the first message came.
+    /// End offset. For a read to the end, it is known after the first message.
     end: Option<u64>,
     stream: Option<Streaming<v1::ReadBundleResponse>>,
     /// Address of the coordinator that serves the stream.
@@ -232,7 +233,7 @@ impl Reading<'_> {
         Ok(None)
     }
 
-    /// Whether the backup no longer exists.
+    /// Returns whether the backup no longer exists.
     async fn is_pruned(&mut self) -> bool {
         let FleetPointStore { client, info, .. } = self.store;
         let found = get_point(client, &info.cluster_name, PointSelector::Sequence(info.sequence));
@@ -277,7 +278,7 @@ impl Reading<'_> {
             ));
         }
         if message.data.is_empty() && left > 0 {
-            // Taken for progress, it could go on for ever.
+            // Counting an empty chunk as progress could loop forever.
             return Err(ApiError::new(Code::Unavailable, "a coordinator sent an empty chunk"));
         }
         Ok(message.data)

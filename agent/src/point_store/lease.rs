@@ -1,5 +1,8 @@
-//! The fleet keeps what a point needs, and waits with new keys for it, as long as somebody reads it. A reader
-//! renews its lease by a task of its own, whatever it does meanwhile; one that was killed loses it minutes later.
+//! Read leases. While a backup is leased, the coordinators retain its bundles and postpone
+//! rewrapping its keys.
+//!
+//! A background task renews the lease, regardless of what the reader is doing. The lease of a
+//! killed reader expires within minutes.
 
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -13,12 +16,14 @@ use proto::v1::catalog_client::CatalogClient;
 use proto_types::Code;
 use tokio_util::sync::CancellationToken;
 
-/// So long after its last renewal it ends: three of them may fail, and nobody waits long for a reader that is gone.
+/// Lease duration after the last renewal. It tolerates failed renewals without waiting long for a
+/// reader that has gone.
 const TTL_MS: u64 = 5 * 60 * 1000;
-/// Who has read nothing for so long renews it no more: a person was asked something, and went away.
+/// Idle time after which the lease is no longer renewed, such as when a user leaves a prompt
+/// unanswered.
 const IDLE_MS_MAX: u64 = 4 * 60 * 60 * 1000;
 
-/// A lease on one point, renewed until it is ended or dropped.
+/// A lease on one backup, which is renewed until it is ended or dropped.
 pub(super) struct ReadLease {
     held: Arc<Held>,
     renewals: CancellationToken,
@@ -27,18 +32,15 @@ pub(super) struct ReadLease {
 
 struct Held {
     client: Arc<FleetClient>,
-    /// What it was opened with, but for the id of the write.
+    /// The request that opened the lease, without its write ID.
     request: v1::OpenReadLeaseRequest,
     id: Mutex<Bytes>,
-    /// When something was last read, in elapsed time.
+    /// Time of the last read, in elapsed milliseconds.
     read_millis: AtomicU64,
 }
 
 impl ReadLease {
-    /// Takes one. `request` names the point and what it is read for.
-    ///
-    /// # Errors
-    /// What a call to the fleet may end with.
+    /// Acquires a lease. `request` names the backup and the purpose of the read.
     pub(super) async fn take(
         client: Arc<FleetClient>,
         request: v1::OpenReadLeaseRequest,
@@ -57,12 +59,12 @@ impl ReadLease {
         Ok(Self { held, renewals, is_given_back: AtomicBool::new(false) })
     }
 
-    /// Notes that the point is being read.
+    /// Records that the backup is being read.
     pub(super) fn note_use(&self) {
         self.held.read_millis.store(self.held.now(), Ordering::Relaxed);
     }
 
-    /// Gives it back. Where that fails it ends by itself.
+    /// Releases the lease. If that fails, the lease expires.
     pub(super) async fn end(&self) {
         self.renewals.cancel();
         if self.is_given_back.load(Ordering::Relaxed) {
@@ -80,9 +82,10 @@ impl ReadLease {
             })
             .await;
         match ended {
-            // Not before: whoever is interrupted while this is under way gives it back once more.
+            // Set this only on success, so that a caller who is interrupted during the call
+            // releases the lease again.
             Ok(_) => self.is_given_back.store(true, Ordering::Relaxed),
-            // The bytes read are not worse for it.
+            // The data that was read is unaffected.
             Err(error) => tracing::warn!(%error, "cannot release the read lease"),
         }
     }
@@ -103,7 +106,7 @@ impl Held {
         self.id.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// Renews it whenever a third of its time is over.
+    /// Renews the lease each time a third of its duration has passed.
     async fn keep(&self, ttl_ms: u64) {
         let every = Duration::from_millis((ttl_ms / 3).max(1));
         loop {
@@ -112,7 +115,8 @@ impl Held {
                 continue;
             }
             let kept = match self.renew().await {
-                // This machine slept, or no majority was there for minutes. The point may still be.
+                // This machine was suspended, or there was no quorum for minutes. The backup may
+                // still exist.
                 Err(error) if error.code() == Code::LeaseGone => self.take_anew().await,
                 kept => kept,
             };

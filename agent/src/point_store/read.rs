@@ -1,5 +1,5 @@
-//! Reading blobs with few requests: neighbouring records become one range, and what comes from
-//! the store is handed to blocking readers through a short channel.
+//! Reads blobs with few requests by coalescing adjacent records into ranges, and streams store data
+//! to blocking readers through a short channel.
 
 use std::io::{self, Read};
 
@@ -11,24 +11,24 @@ use tokio::sync::mpsc;
 
 use super::{PointStore, StoreError};
 
-/// Longest range: two are fetched while two are opened, so some 16 MiB in all.
+/// Maximum range size. Two ranges are fetched while two are decrypted, about 16 MiB in total.
 const RANGE_BYTES_MAX: u64 = 4 << 20;
-/// Most plaintext of one range, for what compresses well.
+/// Maximum plaintext size of one range, which matters for highly compressible data.
 const RANGE_PLAIN_MAX: u64 = 8 << 20;
-/// Bytes between two wanted records that are cheaper to read than to ask again for.
+/// Largest gap between two records that is cheaper to read than to skip with another request.
 const GAP_BYTES_MAX: u64 = 64 << 10;
 
-/// A stretch of a bundle and the blobs wanted of it.
+/// A byte range of a bundle and the blobs to read from it.
 #[derive(Debug)]
 pub(crate) struct RangeRead<T> {
     pub(crate) bundle: BundleId,
     pub(crate) offset: u64,
     pub(crate) length: u64,
-    /// What is wanted, with what the caller knows it by; ascending by offset.
+    /// The blobs with the caller's tags, in offset order.
     pub(crate) blobs: Vec<(BlobRef, T)>,
 }
 
-/// Puts wanted blobs into as few ranges as makes sense.
+/// Groups blobs into as few ranges as the size and gap limits allow.
 pub(crate) fn coalesce<T>(mut wanted: Vec<(BundleId, BlobRef, T)>) -> Vec<RangeRead<T>> {
     wanted.sort_by_key(|(bundle, blob, _)| (*bundle, blob.offset));
     let mut ranges: Vec<RangeRead<T>> = Vec::new();
@@ -38,7 +38,7 @@ pub(crate) fn coalesce<T>(mut wanted: Vec<(BundleId, BlobRef, T)>) -> Vec<RangeR
         if let Some(range) = ranges.last_mut() {
             let end = range.offset + range.length;
             let grown = record.end.max(end) - range.offset;
-            // The same record may be wanted several times.
+            // The same record may be requested several times.
             if range.bundle == bundle
                 && record.start <= end.saturating_add(GAP_BYTES_MAX)
                 && grown <= RANGE_BYTES_MAX
@@ -61,7 +61,7 @@ pub(crate) fn coalesce<T>(mut wanted: Vec<(BundleId, BlobRef, T)>) -> Vec<RangeR
     ranges
 }
 
-/// Reads a stretch into memory.
+/// Reads a byte range into memory.
 pub(crate) async fn read_all(
     store: &dyn PointStore,
     bundle: BundleId,
@@ -73,7 +73,7 @@ pub(crate) async fn read_all(
     let mut stream = store.read(bundle, offset, length);
     while let Some(chunk) = stream.next().await {
         let chunk = chunk?;
-        // One byte too many is enough to know.
+        // One extra byte is enough to detect an oversized response.
         bytes.extend_from_slice(&chunk[..chunk.len().min(expected + 1 - bytes.len())]);
     }
     if bytes.len() != expected {
@@ -83,8 +83,8 @@ pub(crate) async fn read_all(
     Ok(bytes)
 }
 
-/// Streams whole bundles, one after the other, to a blocking reader. Ends early when the reader
-/// has gone; what went wrong is then its to say.
+/// Streams whole bundles in order to a blocking reader. Stops early if the reader is dropped, in
+/// which case the reader reports the error.
 pub(crate) async fn pump(
     store: &dyn PointStore,
     bundles: &[BundleId],

@@ -1,5 +1,4 @@
-//! Which items of a point a restore is about: by their source, by patterns over their names, and by what
-//! only their kind of source knows of them.
+//! Selects the items to restore by source, by path pattern and by source-specific filter.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fmt::Debug;
@@ -11,67 +10,68 @@ use super::contents::contents;
 use crate::opened::{OpenedPoint, PointError};
 use crate::patterns::{Patterns, Selection};
 
-/// What is chosen.
+/// The criteria that select items from a backup.
 #[derive(Debug, Clone, Default)]
 pub struct Choice {
-    /// Only items of these sources; none: of all.
+    /// Sources to restore from, or `None` for all sources.
     pub sources: Option<BTreeSet<String>>,
-    /// Items to restore; empty: all.
+    /// Patterns of items to restore. If empty, all items are included.
     pub include: Patterns,
-    /// Items to leave out.
+    /// Patterns of items to exclude.
     pub exclude: Patterns,
-    /// Only items that this takes, and their kind of source knows how.
+    /// An additional filter that is specific to one kind of source.
     pub filter: Option<Arc<dyn Filter>>,
 }
 
-/// Chooses items of one kind of source by what they are.
+/// A filter on the items of one kind of source.
 pub trait Filter: Debug + Send + Sync {
-    /// Whether an item is taken, as far as its name tells.
+    /// Returns whether the item passes the filter, based on its name alone.
     fn names(&self, item: &Item) -> bool;
-    /// Whether that depends on its content, too.
+    /// Returns whether the filter also needs the item's content.
     fn opens(&self) -> bool;
-    /// Whether its content is such.
+    /// Returns whether the content passes the filter.
     fn takes(&self, content: &[u8]) -> bool;
-    /// The flag values that match none of the selected items, as they were written.
+    /// Returns the flag values, as written, that match none of the selected items.
     fn unmet(&self, selected: &[&Item]) -> Vec<String>;
-    /// The requested kinds that the backup does not know.
+    /// Returns the requested kinds that are unknown to the backup.
     fn unknown_kinds(&self) -> Vec<String> {
         Vec::new()
     }
 }
 
 impl Choice {
-    /// Whether all that a source has is wanted, and not a part of it.
+    /// Returns whether whole sources are selected, with no patterns and no filter.
     #[must_use]
     pub fn is_whole(&self) -> bool {
         self.include.is_empty() && self.exclude.is_empty() && self.filter.is_none()
     }
 
-    /// Whether an item is of a chosen source.
+    /// Returns whether the item belongs to a selected source.
     #[must_use]
     pub fn is_of_source(&self, item: &Item) -> bool {
         self.sources.as_ref().is_none_or(|sources| sources.contains(&item.key.source))
     }
 
-    /// Whether an item is chosen, whatever patterns say and whatever is in it.
+    /// Returns whether the item passes the source and name filters. Patterns and content are
+    /// ignored.
     #[must_use]
     pub fn names(&self, item: &Item) -> bool {
         self.is_of_source(item) && self.filter.as_ref().is_none_or(|filter| filter.names(item))
     }
 
-    /// Whether the content of an item is to be looked at.
+    /// Returns whether the filter needs the content of items.
     #[must_use]
     pub fn opens(&self) -> bool {
         self.filter.as_ref().is_some_and(|filter| filter.opens())
     }
 
-    /// Whether an item with this content is chosen.
+    /// Returns whether the content passes the filter.
     pub(crate) fn takes(&self, content: &[u8]) -> bool {
         let is_taken = |filter: &Arc<dyn Filter>| !filter.opens() || filter.takes(content);
         self.filter.as_ref().is_none_or(is_taken)
     }
 
-    /// The patterns alone.
+    /// Returns only the include and exclude patterns.
     pub(crate) fn selection(&self) -> Selection {
         Selection { include: self.include.clone(), exclude: self.exclude.clone() }
     }
@@ -88,10 +88,9 @@ impl Choice {
         }
     }
 
-    /// The flag values that select nothing, given the other flags.
+    /// Returns the flag values that select nothing, given the other flags.
     ///
-    /// # Errors
-    /// When the filter needs the content of items, and it cannot be read.
+    /// Fails if the filter needs item content that cannot be read.
     pub async fn unmet(&self, point: &OpenedPoint) -> Result<Vec<String>, PointError> {
         if self.is_whole() {
             return Ok(Vec::new());
@@ -103,7 +102,7 @@ impl Choice {
         Ok(self.unmet_among(filtered.map(|(_, item)| item).collect(), point.manifest()))
     }
 
-    /// Like [`Self::unmet`]. `selected`: the items that pass the source and the filter.
+    /// Like [`Self::unmet`], where `selected` holds the items that pass the source and the filter.
     pub(crate) fn unmet_among(&self, mut selected: Vec<&Item>, manifest: &Manifest) -> Vec<String> {
         let Self { include, exclude, .. } = self;
         let matches = |patterns: &Patterns, item: &Item| {
@@ -124,8 +123,9 @@ impl Choice {
         included.chain(excluded).chain(filtered).collect()
     }
 
-    /// Places of the chosen items in the point's list, whatever patterns say; nothing where all are. Only where
-    /// their content counts they are opened for it.
+    /// Returns the manifest indexes of the items that pass the source and the filter, or `None` if
+    /// neither is set. Patterns are ignored. Items are decrypted only if the filter needs their
+    /// content.
     pub(crate) async fn places(
         &self,
         point: &OpenedPoint,
@@ -145,7 +145,7 @@ impl Choice {
     }
 }
 
-/// The path of an item where the items of several sources are together: each source has a directory.
+/// Returns the item's path, prefixed with its source name if `several_sources` is set.
 pub(crate) fn path_among(item: &Item, several_sources: bool) -> Vec<u8> {
     if !several_sources {
         return item.key.path.clone();
@@ -157,7 +157,8 @@ pub(crate) fn path_among(item: &Item, several_sources: bool) -> Vec<u8> {
     [source, b"/", &item.key.path].concat()
 }
 
-/// The places of patterns that match none of these items, by their paths or beneath the names of their sources.
+/// Returns the indexes of the patterns that match none of `items`, with or without the source name
+/// prefix.
 fn unmatched(patterns: &Patterns, items: &[&Item], manifest: &Manifest) -> BTreeSet<usize> {
     let mut left = patterns.unmatched(items.iter().map(|item| &item.key.path[..]));
     if manifest.proofs.len() > 1 && !left.is_empty() {

@@ -1,4 +1,4 @@
-//! The bytes of items, out of a point.
+//! Reads the decrypted content of backup items into memory.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -9,10 +9,10 @@ use zeroize::Zeroizing;
 use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::coalesce;
 
-/// The bytes of items, by their places.
+/// Item content, keyed by index in the manifest.
 pub(crate) type Contents = HashMap<usize, Zeroizing<Vec<u8>>>;
 
-/// By the places that the items have in the point's list.
+/// Reads the content of the items at the given manifest indexes.
 pub(crate) async fn contents(
     point: &OpenedPoint,
     places: &[usize],
@@ -22,7 +22,7 @@ pub(crate) async fn contents(
         .await
 }
 
-/// Pieces that follow each other, of an item that is too large to be held.
+/// Reads consecutive pieces of an item that is too large to hold in memory.
 pub(crate) async fn content_of(
     point: &OpenedPoint,
     pieces: &[Piece],
@@ -37,7 +37,8 @@ async fn of_pieces(
     let mut wanted = Vec::new();
     let mut contents = Contents::new();
     for (place, pieces) in all {
-        // One blob becomes the content as it is; of several, each has its place in it.
+        // A single blob is moved into place. Several blobs are copied to their offsets in one
+        // buffer.
         let length = match pieces {
             [piece] if piece.config_blob().is_some() => 0,
             _ => usize::try_from(pieces.iter().map(Piece::plain_len).sum::<u64>()).unwrap_or(0),

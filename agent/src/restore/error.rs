@@ -1,4 +1,4 @@
-//! Why a restore did not happen, or not as it should.
+//! Restore errors.
 
 use std::path::PathBuf;
 
@@ -12,24 +12,22 @@ use crate::export::ExportError;
 use crate::opened::PointError;
 use crate::shown;
 
-/// Why a restore did not happen, or did not end.
+/// An error that prevented or interrupted a restore.
 #[derive(Debug, thiserror::Error)]
 pub enum RestoreError {
-    /// The point could not be read.
+    /// The backup could not be read.
     #[error(transparent)]
     Point(#[from] PointError),
-    /// A target does not know what to do.
     #[error("the {target} target does not support --on-conflict {}; nothing was changed", policy.as_str())]
     UnknownPolicy {
-        /// What was asked for.
+        /// The requested conflict policy.
         policy: Policy,
         /// The kind of the target.
         target: &'static str,
     },
-    /// Nothing is chosen.
     #[error("nothing in the backup matches the selection")]
     NothingMatches,
-    /// One of several targets gets nothing.
+    /// One of several targets has no selected items.
     #[error(
         "no selected item belongs to the {target} target, so nothing was changed; remove that target, or \
          select more items"
@@ -44,43 +42,39 @@ pub enum RestoreError {
         proto_types::count(*count, "item"), advice(*is_fixed)
     )]
     Conflicts {
-        /// How many.
+        /// Number of conflicts.
         count: u64,
-        /// One of them, and why.
+        /// One conflicting item and the reason for the conflict.
         example: String,
-        /// Whether it is never overwritten.
+        /// Whether no conflict policy can overwrite that item.
         is_fixed: bool,
     },
-    /// What only one kind of target knows.
+    /// A target-specific error.
     #[error("{source}")]
     Target {
-        /// Its stable code.
+        /// The stable error code.
         code: Code,
-        /// What to do, where the sentence does not say it.
+        /// A suggested fix, if the message does not include one.
         remedy: Option<&'static str>,
-        /// What is wrong.
         source: Box<dyn std::error::Error + Send + Sync>,
     },
-    /// Another one took over.
+    /// Another instance took over the restore.
     #[error("{0}; the items restored so far remain, and running the restore again resumes it")]
     Fenced(String),
-    /// It ended after some of it was done.
+    /// The restore failed after it was partly applied.
     #[error("{source}{}", so_far(kept, equal))]
     Unfinished {
-        /// Where what was overwritten is kept.
+        /// Locations of the saved copies of overwritten data.
         kept: Vec<Kept>,
-        /// Targets that are as the point says by now.
+        /// Targets that already match the backup.
         equal: Vec<String>,
-        /// What ended it.
         source: Box<RestoreError>,
     },
-    /// The safety file could not be made, so nothing was overwritten.
     #[error("cannot create the safety file, so nothing was changed: {0}")]
     SafetySeal(#[source] BackupError),
-    /// The safety file could not be written, so nothing was overwritten.
     #[error("cannot write the safety file, so nothing was changed: {0}")]
     SafetyWrite(#[source] ExportError),
-    /// A bug.
+    /// A blocking task panicked.
     #[error(transparent)]
     Panicked(#[from] BlockingPanicked),
 }
@@ -112,7 +106,7 @@ fn so_far(kept: &[Kept], equal: &[String]) -> String {
 }
 
 impl RestoreError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -129,7 +123,7 @@ impl RestoreError {
         }
     }
 
-    /// What to do, where the sentence does not say it.
+    /// Returns a suggested fix, if the message does not include one.
     #[must_use]
     pub fn remedy(&self) -> Option<&'static str> {
         match self {
@@ -145,7 +139,7 @@ impl RestoreError {
         }
     }
 
-    /// The safety files that were made before it ended.
+    /// Returns the safety files that were written before the failure.
     #[must_use]
     pub fn safety_files(&self) -> Vec<PathBuf> {
         let Self::Unfinished { kept, .. } = self else { return Vec::new() };

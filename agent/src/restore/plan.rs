@@ -1,23 +1,23 @@
-//! What a restore does with each item, in the words that all targets share.
+//! Restore plan types that all targets share.
 
 use serde::Serialize;
 
-/// What to do where a target already holds something else.
+/// How to handle an item that already exists at the target with different content.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum Policy {
-    /// Leave it as it is.
+    /// Leave the existing item unchanged.
     Skip,
-    /// Make it what it was, after it was kept.
+    /// Save a copy of the existing item, then overwrite it.
     Overwrite,
-    /// The same, and what cannot be changed is deleted and made anew.
+    /// Like `Overwrite`, but delete and recreate items that cannot be updated in place.
     Recreate,
-    /// Refuse the whole restore before anything is touched.
+    /// Fail the whole restore before anything is changed.
     #[default]
     Fail,
 }
 
 impl Policy {
-    /// The word on the command line.
+    /// Returns the value of `--on-conflict` for this policy.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -29,95 +29,95 @@ impl Policy {
     }
 }
 
-/// What is done with one item.
+/// The planned action for one item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Action {
-    /// Nothing is there: it is made.
+    /// The item does not exist and will be created.
     Create,
-    /// Something else is there and becomes what it was.
+    /// The item differs and will be overwritten.
     Overwrite,
-    /// It is there, and only what no policy is asked about is set, as the times of a directory.
+    /// The item exists, and only attributes outside the conflict policy, such as directory
+    /// timestamps, will be set.
     Adjust,
-    /// It is already as it was.
+    /// The item already matches the backup.
     Unchanged,
-    /// Something else is there and stays.
+    /// The item differs and will be left unchanged.
     Skip,
-    /// Something else is there and the policy is to fail.
+    /// The item differs and the conflict policy is `fail`.
     Conflict,
-    /// It cannot be restored there.
+    /// The item cannot be restored to this target.
     Refused,
 }
 
 impl Action {
-    /// Whether it makes something, or makes it what it was.
+    /// Returns whether the action creates or overwrites the item.
     #[must_use]
     pub const fn writes(self) -> bool {
         matches!(self, Self::Create | Self::Overwrite)
     }
 }
 
-/// Why an item that was chosen, and could be restored, is not.
+/// The reason for skipping a selected item that could be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeftOut {
-    /// It comes back only by its name.
+    /// The item is restored only when it is selected by name.
     Unnamed,
-    /// It was being deleted when the point was made: an earlier one has it whole.
+    /// The item was being deleted when the backup was taken. An earlier backup has it intact.
     Ending,
 }
 
-/// One line of a plan. Targets keep what else they know of an item to themselves.
+/// The target-independent view of one item in a restore plan.
 #[derive(Debug, Clone, Copy)]
 pub struct Planned<'a> {
-    /// Its name at the target, any bytes; empty for the target itself.
+    /// The item's name at the target, as arbitrary bytes. Empty for the target itself.
     pub path: &'a [u8],
-    /// What it is, as `file` or `object`.
+    /// The item's kind, such as `file` or `object`.
     pub kind: &'static str,
-    /// What is done.
     pub action: Action,
-    /// Why, for people.
+    /// Human-readable reason for the action.
     pub reason: &'a str,
-    /// Why, for programs, where the target has a word for it.
+    /// Machine-readable reason, if the target defines one.
     pub cause: Option<&'static str>,
-    /// What of it is changed, where the target can tell.
+    /// The changes to the item, if the target can determine them.
     pub changes: &'a [String],
-    /// Bytes of content.
+    /// Content size in bytes.
     pub bytes: u64,
-    /// Whether they are written, and not only something about them.
+    /// Whether the content is written, as opposed to metadata only.
     pub is_written: bool,
-    /// Whether nobody chose it, and what was chosen needs it.
+    /// Whether the item was added because a selected item depends on it.
     pub is_companion: bool,
-    /// Whether no policy replaces what is there.
+    /// Whether the existing item is protected from every conflict policy.
     pub is_fixed: bool,
-    /// Why it is skipped, though nothing is in its way.
+    /// The reason for skipping an item that has no conflict.
     pub left_out: Option<LeftOut>,
-    /// What has a lower one is done before.
+    /// Ordering group. Lower waves are restored first.
     pub wave: usize,
 }
 
-/// Sums of a plan.
+/// Item counts per action in a restore plan.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize)]
 pub struct Totals {
-    /// Items to be made.
+    /// Items to create.
     pub create: u64,
-    /// Items to be replaced.
+    /// Items to overwrite.
     pub overwrite: u64,
-    /// Items of which only times and the like are set.
+    /// Items that only need attributes such as timestamps set.
     pub adjust: u64,
-    /// Items already as they were.
+    /// Items that already match the backup.
     pub unchanged: u64,
-    /// Items that stay different.
+    /// Items that are skipped.
     pub skip: u64,
-    /// Items that keep the restore from beginning.
+    /// Conflicting items, which prevent the restore from starting.
     pub conflict: u64,
-    /// Items that cannot be restored there.
+    /// Items that cannot be restored to the target.
     pub refused: u64,
-    /// Bytes to be written.
+    /// Bytes to write.
     pub bytes: u64,
 }
 
 impl Totals {
-    /// Counts the lines of a plan.
+    /// Computes the totals of a plan.
     pub fn of<'a>(planned: impl IntoIterator<Item = Planned<'a>>) -> Self {
         let mut totals = Self::default();
         for planned in planned {
@@ -136,41 +136,40 @@ impl Totals {
         totals
     }
 
-    /// Whether carrying it out would change nothing.
+    /// Returns whether applying the plan would change nothing.
     #[must_use]
     pub const fn changes_nothing(&self) -> bool {
         self.create == 0 && self.overwrite == 0 && self.adjust == 0
     }
 
-    /// Whether all is there as it was.
+    /// Returns whether every item already matches the backup.
     #[must_use]
     pub const fn is_same(&self) -> bool {
         self.changes_nothing() && self.skip == 0 && self.conflict == 0 && self.refused == 0
     }
 }
 
-/// What would change of one item, to be read by a person. Secrets are never in it.
+/// A human-readable description of how one item would change. It never contains secrets.
 #[derive(Debug, Clone)]
 pub struct Difference {
-    /// Its name, with what is not UTF-8 replaced.
+    /// The item's name, with invalid UTF-8 replaced.
     pub path: String,
-    /// What the plan does.
     pub action: Action,
     /// See [`Planned::reason`].
     pub reason: String,
     /// See [`Planned::cause`].
     pub cause: Option<&'static str>,
-    /// One sentence for each change that has no lines.
+    /// One sentence for each change that has no line diff.
     pub changes: Vec<String>,
-    /// A unified diff from what is there to what would be.
+    /// A unified diff from the current content to the restored content.
     pub text: Option<String>,
 }
 
-/// A link that comes back without what it leads to, which the point has.
+/// A link that is restored without its target, although the backup contains the target.
 #[derive(Debug, Clone, Serialize)]
 pub struct Dangling {
-    /// Where it is at the target.
+    /// The link's path at the restore target.
     pub link: String,
-    /// What is missing on its way.
+    /// The missing paths that the link resolves through.
     pub needs: Vec<String>,
 }

@@ -1,4 +1,4 @@
-//! What a restore did at one target, in the words that all targets share.
+//! Restore report types that all targets share.
 
 use std::path::{Path, PathBuf};
 
@@ -6,44 +6,41 @@ use proto_types::Code;
 use serde::Serialize;
 use serde_json::{Map, Value};
 
-/// How one item ended.
+/// The result of restoring one item.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Outcome {
-    /// It was made.
     Created,
-    /// It was changed to what it was.
     Overwritten,
-    /// It was deleted and made anew.
+    /// The item was deleted and created again.
     Recreated,
-    /// It was already as it was.
+    /// The item already matched the backup.
     Unchanged,
-    /// It is different and was left alone, as was asked.
+    /// The item differs and was left unchanged, as requested.
     Skipped,
-    /// It was not restored.
+    /// The item was not restored.
     Failed,
-    /// It was restored, and is not what the point says.
+    /// The item was restored but does not match the backup.
     NotEqual,
-    /// It was restored, and could not be read again.
+    /// The item was restored but could not be read back.
     NotCompared,
 }
 
 impl Outcome {
-    /// Whether it is not known to be what the point says, though it should be.
+    /// Returns whether the item should match the backup but is not confirmed to.
     #[must_use]
     pub const fn is_bad(self) -> bool {
         matches!(self, Self::Failed | Self::NotEqual | Self::NotCompared)
     }
 }
 
-/// One item of a report.
+/// The report for one item.
 #[derive(Debug, Clone, Serialize)]
 pub struct ItemReport {
-    /// Its name at the target, with what is not UTF-8 replaced.
+    /// The item's name at the target, with invalid UTF-8 replaced.
     pub path: String,
-    /// How it ended.
     pub outcome: Outcome,
-    /// Why, or what had to be different.
+    /// The reason for the outcome, or a necessary deviation from the backup.
     #[serde(skip_serializing_if = "String::is_empty")]
     pub note: String,
     /// See [`super::Planned::wave`].
@@ -51,43 +48,43 @@ pub struct ItemReport {
     pub wave: usize,
 }
 
-/// Where what was overwritten is kept (invariant P1).
+/// The location of the saved copy of overwritten data (invariant P1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Kept {
-    /// Sealed, in a file that is restored like a point.
+    /// An encrypted safety file, which can be restored like a backup.
     File(PathBuf),
-    /// In this point of the fleet, as `cluster@number`.
+    /// A backup on the coordinators, as `cluster@number`.
     Point(String),
 }
 
-/// What a restore did at one target.
+/// The result of a restore at one target.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
-    /// In the order of names: all items where a target has few, else at least those that are not as
-    /// they should be.
+    /// Items sorted by name. A target with few items lists all of them; other targets list at least
+    /// the items with problems.
     pub items: Vec<ItemReport>,
-    /// Where what was overwritten is, if anything was.
+    /// The location of the saved copy, if anything was overwritten.
     pub kept: Option<Kept>,
-    /// Items that were compared with the point afterwards.
+    /// Number of items compared with the backup after the restore.
     pub compared: u64,
     /// Bytes of content written.
     pub bytes_written: u64,
-    /// What only this target has to tell, for programs: fields of its report.
+    /// Target-specific fields of the machine-readable report.
     pub details: Map<String, Value>,
-    /// The same for people, a sentence each.
+    /// Target-specific notes for the user, one sentence each.
     pub notes: Vec<String>,
-    /// What else helps with what went wrong.
+    /// Additional troubleshooting advice.
     pub advice: Vec<String>,
 }
 
 impl Report {
-    /// How many items ended like this.
+    /// Returns the number of items with this outcome.
     #[must_use]
     pub fn count(&self, outcome: Outcome) -> usize {
         self.items.iter().filter(|item| item.outcome == outcome).count()
     }
 
-    /// What is not as it should be: `PARTIAL` or `NOT_EQUAL`, or nothing.
+    /// Returns `PARTIAL` or `NOT_EQUAL` if any item has a problem.
     #[must_use]
     pub fn problem(&self) -> Option<Code> {
         if self.count(Outcome::Failed) > 0 {
@@ -101,13 +98,14 @@ impl Report {
         }
     }
 
-    /// Of what is not as it should be, what was tried first: it is the cause of others.
+    /// Returns the problem item from the earliest wave, which is the likely cause of later
+    /// problems.
     #[must_use]
     pub fn first_bad(&self) -> Option<&ItemReport> {
         self.items.iter().filter(|item| item.outcome.is_bad()).min_by_key(|item| item.wave)
     }
 
-    /// The safety file, if one was made.
+    /// Returns the path of the safety file, if one was written.
     #[must_use]
     pub fn safety_file(&self) -> Option<&Path> {
         match &self.kept {

@@ -1,6 +1,9 @@
-//! The safety file (invariant P1): what a restore is about to overwrite, sealed under the opened
-//! point's own keys into an export. It opens with the same KEK or recovery key. It is no recovery
-//! point: its manifest says so, and names the restored point as predecessor.
+//! Writes the safety file, an encrypted export of the data that a restore is about to overwrite
+//! (invariant P1).
+//!
+//! The file uses the keys of the backup being restored, so the same cluster key or recovery key
+//! decrypts it. Its manifest marks it as not being a regular backup, and names the restored backup
+//! as its predecessor.
 
 use std::ffi::{OsStr, OsString};
 use std::os::unix::fs::DirBuilderExt;
@@ -20,10 +23,11 @@ use crate::progress::Progress;
 use crate::sources::{Entry, Source};
 
 const REASON: &str = "what a restore overwrote; not a recovery point";
-/// What was overwritten is missed within days, if it is.
+/// Duration of the hold. Users who need overwritten data notice within days.
 const HOLD_MILLIS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// Whether a signed manifest is a safety file's: what [`SafetyFile`] makes, and no agent.
+/// Returns whether a signed manifest was written by [`SafetyFile`]. Regular backups never have this
+/// form.
 pub(crate) fn is_safety_manifest(manifest: &Manifest) -> bool {
     matches!(
         &manifest.proofs[..],
@@ -32,8 +36,8 @@ pub(crate) fn is_safety_manifest(manifest: &Manifest) -> bool {
     )
 }
 
-/// Has the fleet keep a point that holds what is about to be overwritten. Whether it does: where not, a
-/// file is made.
+/// Places a hold on a backup that contains the data about to be overwritten. Returns `false` on
+/// failure, in which case the caller writes a safety file.
 pub(crate) async fn hold(point: &OpenedPoint) -> bool {
     let until = point.env().clock.now().as_millis() + HOLD_MILLIS;
     match point.store().hold(LogTime::from_millis(until)).await {
@@ -45,7 +49,7 @@ pub(crate) async fn hold(point: &OpenedPoint) -> bool {
     }
 }
 
-/// A safety file that is being made.
+/// A safety file under construction.
 pub(crate) struct SafetyFile {
     input: SealInput,
     info: PointInfo,
@@ -55,10 +59,11 @@ pub(crate) struct SafetyFile {
 }
 
 impl SafetyFile {
-    /// The label of the source that a safety file has.
+    /// The source name used in safety files.
     pub(crate) const SOURCE: &str = "safety";
 
-    /// Begins a file named after the target and the backup. Creates `directory` if it is missing.
+    /// Starts a safety file named after the target and the backup. Creates `directory` if it is
+    /// missing.
     pub(crate) async fn begin(
         point: &OpenedPoint,
         directory: &Path,
@@ -75,7 +80,7 @@ impl SafetyFile {
         let info = point.info().clone();
         let now = point.env().clock.now();
         let mut name = target.to_owned();
-        // Two restores may follow each other within a second.
+        // Use milliseconds, because two restores can run within one second.
         let millis = now.as_millis();
         name.push(format!(".before-{}@{}-{millis}.strongroom", info.cluster_name, info.sequence));
         let out = directory.join(name);
@@ -95,7 +100,7 @@ impl SafetyFile {
         let mut spool = OsString::from(&out);
         spool.push(".spool");
         let input = SealInput {
-            // Whoever restores may open it with an older program.
+            // Use the oldest format, so that older versions can read the file.
             format: BundleFormat::V1,
             env: point.env().clone(),
             keyring: point.keyring().clone(),
@@ -109,7 +114,7 @@ impl SafetyFile {
         Ok(Self { input, info, keys, wraps, out })
     }
 
-    /// Reads and seals what is to be kept. Blocking.
+    /// Reads and encrypts the entries to save. Blocking.
     pub(crate) fn seal(
         &self,
         source: Arc<dyn Source>,
@@ -118,7 +123,7 @@ impl SafetyFile {
         seal::seal(&self.input, vec![(source, entries)]).map_err(RestoreError::SafetySeal)
     }
 
-    /// Writes what was sealed, with its manifest, and says where it is. Blocking.
+    /// Writes the encrypted data and its manifest, and returns the file's path. Blocking.
     pub(crate) fn finish(self, output: SealOutput) -> Result<PathBuf, RestoreError> {
         let seal_failed = |error: BackupError| RestoreError::SafetySeal(error);
         let items: Vec<Item> =
@@ -203,7 +208,7 @@ impl SafetyFile {
 }
 
 impl Drop for SafetyFile {
-    /// Sealed bytes only; there when anything was sealed.
+    /// Removes the spool file, which exists if anything was encrypted and contains only ciphertext.
     fn drop(&mut self) {
         let _ = std::fs::remove_file(&self.input.spool);
     }

@@ -1,4 +1,4 @@
-//! Which source of a point goes to which of several targets. Pure.
+//! Assigns the sources of a backup to restore targets. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,8 +6,8 @@ use bundle::Manifest;
 
 use super::target::{Fit, Target};
 
-/// For each target the sources that it restores, of those that are chosen: a source goes where one of its
-/// items fits best, and to the first of equals.
+/// Returns the selected sources that each target restores. A source goes to the target with the
+/// best fit for any of its items. On a tie, the first target wins.
 pub(super) fn shares(
     manifest: &Manifest,
     chosen: Option<&BTreeSet<String>>,
@@ -25,7 +25,7 @@ pub(super) fn shares(
             }
         }
     }
-    // A source of which there is nothing goes with those that are of no target's own kind.
+    // A source with no fitting items goes to the first target that accepts items of any kind.
     let is_general = |place: &usize| best.values().any(|fits| fits[*place] == Fit::Copy);
     let general = (0..targets.len()).find(is_general);
     let mut shares = vec![BTreeSet::new(); targets.len()];

@@ -1,5 +1,7 @@
-//! What a kind of source implements so that its items come back: a target plans its part of a point,
-//! and the part is then kept, applied and compared, when [`super::Plan`] says so.
+//! Traits that restore targets implement.
+//!
+//! A target plans its part of a restore. [`super::Plan`] then drives that part through the save,
+//! apply and compare steps.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -16,119 +18,119 @@ use crate::opened::OpenedPoint;
 use crate::progress::Progress;
 use crate::shown;
 
-/// A step of a restore. It stays on the thread of who restores, and may borrow whatever it likes there.
+/// The future of one restore step. It is not `Send`, so it can borrow from the calling thread.
 pub type Step<'a, T> = LocalBoxFuture<'a, Result<T, RestoreError>>;
 
-/// What is restored, and what happens to what is in the way: the same for all targets.
+/// Restore options that apply to all targets.
 #[derive(Debug, Clone, Default)]
 pub struct Request {
-    /// What of the point.
+    /// The items to restore.
     pub choice: Choice,
-    /// What to do where a target holds something else.
     pub on_conflict: Policy,
-    /// Where safety files are put; by default where the target says.
+    /// Directory for safety files. If `None`, the target chooses it.
     pub safety_directory: Option<PathBuf>,
 }
 
-/// How well an item is placed at a target. Its source goes where one of its items is placed best.
+/// How well an item fits a target. A source goes to the target with the best fit for any of its
+/// items.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Fit {
-    /// It cannot be there.
+    /// The target cannot restore the item.
     Never,
-    /// It can be written there, whatever it came from.
+    /// The target can write a copy of the item, regardless of its origin.
     Copy,
-    /// It is of the very kind of thing that the target is.
+    /// The item is native to this kind of target.
     Home,
 }
 
-/// Somewhere that items of a point can go back to.
+/// A destination to which backup items can be restored.
 pub trait Target {
-    /// In a word, as a source of that kind is called in `agent.toml`.
+    /// Returns the name of the corresponding source kind in `agent.toml`.
     fn kind(&self) -> &'static str;
-    /// Whether it can do what a policy says. What it does not know is refused.
+    /// Returns whether the target supports the conflict policy. Unsupported policies are rejected.
     fn knows(&self, policy: Policy) -> bool;
-    /// How well an item is placed there.
+    /// Returns how well the item fits this target.
     fn fit(&self, item: &Item) -> Fit;
-    /// Looks at what is there and decides what to do with every chosen item. Changes nothing.
+    /// Inspects the target and plans an action for every selected item. Changes nothing.
     fn plan<'a>(&'a self, point: &'a OpenedPoint, request: Request)
     -> Step<'a, Box<dyn Part + 'a>>;
 }
 
-/// What one target does in a restore. The steps are called in the order that they have here.
+/// One target's part of a restore. The steps are called in the order in which they are declared.
 pub trait Part {
-    /// The kind of the target.
+    /// Returns the kind of the target.
     fn target(&self) -> &'static str;
-    /// Which one it is: a path, or a name.
+    /// Returns the path or name of the destination.
     fn to(&self) -> String;
-    /// The kubeconfig context through which it is written, if it has one.
+    /// Returns the kubeconfig context used for writing, if any.
     fn context(&self) -> Option<&str> {
         None
     }
-    /// Where an item is, as people look for it.
+    /// Formats an item's location for display.
     fn place(&self, path: &[u8]) -> String {
         shown::plain(&String::from_utf8_lossy(path))
     }
-    /// The plan, in the order of names.
+    /// Returns the planned items, sorted by name.
     fn planned(&self) -> Box<dyn Iterator<Item = Planned<'_>> + '_>;
-    /// What would change, for people.
+    /// Returns human-readable descriptions of the planned changes.
     fn differences(&self) -> Step<'_, Vec<Difference>>;
-    /// What people should know before it begins, a sentence each.
+    /// Returns warnings to show before the restore starts, one sentence each.
     fn warnings(&self) -> Vec<String> {
         Vec::new()
     }
-    /// Items of which it wants to see what became of them after the point, where they are lost now.
+    /// Returns the items, now lost, whose history after the backup the target wants to inspect.
     fn wants_later(&self) -> Option<Wanted> {
         None
     }
-    /// Adds to the plan what the last point before that loss has of them.
+    /// Adds those items to the plan from the last backup before the loss.
     fn take_later(&mut self, _later: Arc<OpenedPoint>) -> Step<'_, ()> {
         Box::pin(async { Ok(()) })
     }
-    /// Links that come back without what they lead to.
+    /// Returns the links that would be restored without their targets.
     fn dangling(&self) -> Vec<Dangling> {
         Vec::new()
     }
-    /// Whether points are made of it, so that the newest one may hold what is about to be overwritten.
+    /// Returns whether the target is itself backed up, so that the newest backup may contain the
+    /// data about to be overwritten.
     fn is_live(&self) -> bool {
         false
     }
-    /// Whether a point holds all that is about to be overwritten, as it is now.
+    /// Returns whether the backup contains the current state of everything about to be overwritten.
     fn is_kept_in(&self, _newest: &OpenedPoint) -> bool {
         false
     }
-    /// Has the target try everything and keep nothing, where it can.
+    /// Performs a dry run at the target, if the target supports one.
     fn rehearse<'a>(&'a mut self, _run: &'a Run<'_>) -> Step<'a, Option<Report>> {
         Box::pin(async move { Ok(None) })
     }
-    /// Keeps what is about to be overwritten, and says where (invariant P1). Nothing else is changed yet,
-    /// here or elsewhere.
+    /// Saves the data about to be overwritten and returns its location (invariant P1). No target
+    /// has been changed at this stage.
     fn keep<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Option<Kept>>;
-    /// Carries the plan out.
+    /// Applies the plan.
     fn apply<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, ()>;
-    /// Reads everything again that the plan did not skip, and compares it with the point.
+    /// Reads back every item that the plan did not skip and compares it with the backup.
     fn compare<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Report>;
 }
 
-/// With what a plan is carried out.
+/// The context in which a restore plan is executed.
 #[derive(Clone)]
 pub struct Run<'a> {
-    /// Who watches.
     pub progress: Arc<dyn Progress>,
-    /// The newest point in the fleet. A target that finds in it what is about to be overwritten needs no
-    /// safety file.
+    /// The newest backup on the coordinators. A target needs no safety file if this backup contains
+    /// the data about to be overwritten.
     pub newest: Option<&'a OpenedPoint>,
-    /// Asked again and again whether to go on.
+    /// Checked repeatedly to confirm that the restore may continue.
     pub fence: Option<&'a dyn Fence>,
 }
 
 impl Run<'_> {
-    /// A restore by a person, who may do so until it ends.
+    /// Creates the context for a user-run restore, which has no fence.
     #[must_use]
     pub fn shown_to(progress: Arc<dyn Progress>) -> Self {
         Self { progress, newest: None, fence: None }
     }
 
-    /// Refuses to go on where another one took over.
+    /// Fails if another instance has taken over.
     pub(crate) async fn may_go_on(&self) -> Result<(), RestoreError> {
         match self.fence {
             Some(fence) => fence.check().await.map_err(RestoreError::Fenced),
@@ -137,8 +139,8 @@ impl Run<'_> {
     }
 }
 
-/// Whether who restores may still do so (invariant E1).
+/// Checks that the restoring instance is still allowed to write (invariant E1).
 pub trait Fence: Send + Sync {
-    /// Says why not.
+    /// Returns the reason as an error if the restore must stop.
     fn check(&self) -> BoxFuture<'_, Result<(), String>>;
 }

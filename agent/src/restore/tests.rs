@@ -7,7 +7,8 @@ use proto_types::{BundleId, Code, Sequence};
 use super::*;
 use crate::progress::NoProgress;
 
-/// A point with these items: source, path and kind. A source without a path has none.
+/// Builds a manifest from `(source, path, kind)` tuples. An empty path declares a source without
+/// items.
 pub(crate) fn point(items: &[(&str, &str, ItemKind)]) -> Manifest {
     let sources: BTreeSet<&str> = items.iter().map(|(source, ..)| *source).collect();
     let item = |(source, path, kind): &(&str, &str, ItemKind)| Item {
@@ -36,7 +37,7 @@ pub(crate) fn point(items: &[(&str, &str, ItemKind)]) -> Manifest {
     }
 }
 
-/// A target of a kind that does not exist, of which the driver can know nothing.
+/// A fake target that records its steps. The restore driver knows nothing about its kind.
 struct MadeUp {
     to: &'static str,
     action: Action,
@@ -104,7 +105,7 @@ impl Part for MadeUp {
     }
 }
 
-/// Restores to two targets, and says what was done in which order.
+/// Restores to two targets and returns the result with the steps in the order in which they ran.
 async fn restore(
     parts: [(Action, &'static str); 2],
 ) -> (Result<Vec<Report>, RestoreError>, String) {
@@ -142,13 +143,13 @@ async fn what_was_done_before_a_target_failed_is_compared_and_told() {
     assert_eq!(error.code(), Code::StaleEpoch);
     assert_eq!(error.safety_files(), [std::path::PathBuf::from("a")]);
     assert!(error.to_string().ends_with("is saved in a; a was restored"), "{error}");
-    // Where nothing was done there is nothing to tell.
+    // If nothing was changed, the error is returned unwrapped.
     let (done, steps) = restore([(Action::Create, "apply"), (Action::Create, "")]).await;
     assert_eq!(steps, "keep a, keep b, apply a");
     assert!(matches!(done, Err(RestoreError::Fenced(_))), "{done:?}");
 }
 
-/// Takes items of one kind as its own, or copies of all.
+/// A fake target that is native to one item kind or, with `None`, accepts copies of all items.
 struct Taker(Option<ItemKind>);
 
 impl Target for Taker {

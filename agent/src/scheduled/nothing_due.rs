@@ -1,5 +1,5 @@
-//! A config by which no backup ever comes due: said in the log and as a finding, for nobody would miss
-//! what was never there. Pure.
+//! Detects a configuration that never triggers recurring backups. It is logged and reported as a
+//! finding, because the missing backups would otherwise go unnoticed.
 
 use proto::v1;
 
@@ -7,12 +7,13 @@ use crate::config::Config;
 use crate::finding_kinds::BACKUPS_NOT_SCHEDULED;
 use crate::findings;
 
-/// Whether changes of any source are followed.
+/// Returns whether any source is watched for changes.
 pub(super) fn follows_any(config: &Config) -> bool {
     config.sources.iter().any(|source| source.settings.is_followed())
 }
 
-/// What people are told of such a config. What is not followed is backed up with what is, unless it is costly.
+/// Returns the finding for a configuration that lacks a needed schedule. Unwatched sources are
+/// backed up together with watched ones, unless they are expensive to read.
 pub(crate) fn finding(config: &Config) -> Option<v1::Finding> {
     let is_costly = config.sources.iter().any(|source| source.settings.is_costly());
     let message = match follows_any(config) {

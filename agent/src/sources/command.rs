@@ -1,5 +1,8 @@
-//! The output of a command as a source, for what only its own program can copy whole: a database, or
-//! an etcd. It is kept as one file, and only if the program ended well and gave as much as it should.
+//! The command source, which backs up a program's output, such as a database dump or an etcd
+//! snapshot.
+//!
+//! The output is stored as one file, and only if the program succeeds and produces at least the
+//! configured minimum size.
 
 mod config;
 mod process;
@@ -22,14 +25,14 @@ pub(crate) use config::KIND;
 use process::{Process, Traces};
 
 const INCOMPLETE: ReadError = ReadError::Because(Trouble::INCOMPLETE);
-/// How many lines of standard error are reported when the command fails.
+/// Number of lines of standard error to report when the command fails.
 const STDERR_LINES: usize = 5;
 
 /// A command whose output is backed up.
 pub(crate) struct CommandSource {
     name: String,
     config: CommandConfig,
-    /// Where it may write for a moment.
+    /// Directory for temporary output.
     directory: PathBuf,
     runtime: Handle,
     traces: Traces,
@@ -48,7 +51,7 @@ impl Source for CommandSource {
             kind: ItemKind::File,
             size: 0,
             attributes: Attributes::PRIVATE,
-            // Only running it says whether it changed.
+            // Changes cannot be detected without running the command.
             version: None,
             place: if self.config.is_key { Place::KeyBundle } else { Place::Config },
             bond: None,
@@ -73,10 +76,10 @@ impl Source for CommandSource {
 }
 
 impl CommandSource {
-    /// Tells this machine's owner what went wrong, and what the program said. That is for nobody else (invariant
-    /// K1).
+    /// Records and logs a failure with the program's standard error, which must stay on this
+    /// machine (invariant K1).
     fn failed(&self, problem: impl Display, said: &str) -> ReadError {
-        // One that the agent ended has not failed.
+        // A command that the agent killed has not failed.
         if !self.traces.is_closed() {
             self.failure.get_or_init(|| describe_failure(&problem, said));
             let said = crate::shown::plain(said);
@@ -95,7 +98,7 @@ fn describe_failure(problem: &dyn Display, stderr: &str) -> String {
     crate::shown::plain(&format!("the command failed: {problem}{stderr}"))
 }
 
-/// What the program gives.
+/// Reads the program's output.
 struct Output<'s> {
     source: &'s CommandSource,
     process: Process<'s>,

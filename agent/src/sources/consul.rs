@@ -1,5 +1,5 @@
-//! Consul as a source and as a target: a snapshot in consistent mode, with the gossip keys that it lacks and the token
-//! that may do everything.
+//! Consul backup source and restore target. A backup contains a consistent-mode snapshot, the
+//! gossip encryption keys (which snapshots omit) and the ACL bootstrap token.
 
 mod config;
 pub mod finding_kinds;

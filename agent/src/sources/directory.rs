@@ -1,5 +1,7 @@
-//! A directory tree as a source. Walks without following links, keeps names as bytes, and lists
-//! what it cannot read or does not keep as trouble instead of leaving it out in silence.
+//! The directory source, which backs up a directory tree.
+//!
+//! It does not follow symbolic links and treats names as bytes. Entries that are unreadable or
+//! unsupported are reported as issues, never silently omitted.
 
 mod config;
 mod content;
@@ -33,41 +35,38 @@ use content::FileReading;
 use moves::Moves;
 use troubles::{ATTRIBUTES_UNREADABLE, SPECIAL};
 
-/// Longest list of attribute names and longest value that Linux allows.
+/// Linux's size limit for an extended attribute name list or value.
 const ATTRIBUTE_BYTES_MAX: usize = 64 * 1024;
-/// File systems stamp changes with a clock that ticks every 4 to 10 ms. What changed so shortly
-/// before it was listed may change again under the same stamp, so that this proves nothing.
+/// File system timestamps advance every 4 to 10 ms. A file that changed this close to the listing
+/// can change again with the same timestamp, so its timestamp cannot be trusted.
 const TICK_MILLIS: u64 = 50;
-/// Some keep whole or even seconds only. One stamp in a million of the others looks like that.
+/// The same margin for file systems with one- or two-second resolution. About one in a million
+/// other timestamps also looks that coarse.
 const COARSE_TICK_MILLIS: u64 = 2000;
 
-/// Seconds and nanoseconds, as file systems keep them.
+/// A file system timestamp.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Default)]
 pub struct Timestamp {
-    /// Seconds since the Unix epoch; may be before it.
+    /// Seconds since the Unix epoch. May be negative.
     pub seconds: i64,
-    /// Nanoseconds of the second.
+    /// Nanoseconds within the second.
     pub nanoseconds: u32,
 }
 
-/// What `stat` says of a file, a directory or a link.
+/// The `stat` metadata of a file, directory or symbolic link.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Stat {
-    /// Bytes.
+    /// Size in bytes.
     pub size: u64,
-    /// Permission bits, without the kind.
+    /// Permission bits, without the file type.
     pub mode: u32,
-    /// Owner.
     pub uid: u32,
-    /// Group.
     pub gid: u32,
-    /// When the content changed.
+    /// Modification time (`mtime`).
     pub modified: Timestamp,
-    /// When content or attributes changed.
+    /// Status change time (`ctime`).
     pub changed: Timestamp,
-    /// Device.
     pub device: u64,
-    /// Inode.
     pub inode: u64,
     /// Number of hard links.
     pub links: u64,
@@ -80,8 +79,8 @@ impl Stat {
         Attributes { mode: self.mode, uid: self.uid, gid: self.gid, modified }
     }
 
-    /// The inode, then all that moves with every change. Not the device: that of a network file system is another
-    /// one each time it is mounted.
+    /// Returns the inode followed by a hash of the fields that reflect changes. The device is
+    /// excluded, because it changes each time a network file system is mounted.
     fn version(&self) -> Version {
         let Self { size, mode, modified, changed, inode, .. } = self;
         let mut state = blake3::Hasher::new();
@@ -95,8 +94,8 @@ impl Stat {
         Version::new(bytes)
     }
 
-    /// The number that names of one file share: stable from backup to backup, so that an unchanged
-    /// link stays unchanged.
+    /// Returns an ID shared by all hard links to the file. It is stable across backups, so that an
+    /// unchanged link is stored as unchanged.
     fn hard_link(&self) -> Option<u64> {
         if self.links < 2 {
             return None;
@@ -104,18 +103,18 @@ impl Stat {
         let digest = Sha256::digest([self.device.to_le_bytes(), self.inode.to_le_bytes()].concat());
         let mut number = [0; 8];
         number.copy_from_slice(&digest[..8]);
-        // Zero means none.
+        // Zero is reserved for "no hard link".
         Some(u64::from_le_bytes(number).max(1))
     }
 }
 
-/// The inode that a version was made with.
+/// Extracts the inode from a version.
 fn inode_of(version: Version) -> u64 {
     let bytes = version.as_bytes();
     u64::from_le_bytes(std::array::from_fn(|place| bytes[place]))
 }
 
-/// Whether a change so long ago has a stamp that no other one can have.
+/// Returns whether the change is old enough that any later change would get a different timestamp.
 fn is_settled(changed: Timestamp, listed: LogTime) -> bool {
     let seconds = u64::try_from(changed.seconds).unwrap_or(0);
     let millis = seconds.saturating_mul(1000) + u64::from(changed.nanoseconds / 1_000_000);
@@ -123,27 +122,27 @@ fn is_settled(changed: Timestamp, listed: LogTime) -> bool {
     millis.saturating_add(tick) < listed.as_millis()
 }
 
-/// A directory tree.
+/// A source that reads a directory tree.
 pub struct DirectorySource {
     name: String,
     path: PathBuf,
     root: Root,
     keys: Patterns,
     selection: Selection,
-    /// The same once the tree has shown which patterns are names.
+    /// The selection after the walk has shown which patterns are literal names.
     understood: OnceLock<Selection>,
-    /// A directory that is left out, by device and inode.
+    /// Device and inode of a directory to exclude.
     hidden: Option<(u64, u64)>,
-    /// The places of all directories that are sources; none: links are not looked at.
+    /// Canonical roots of all directory sources. If empty, link targets are not checked.
     places: Vec<PathBuf>,
-    /// When it was listed, by the clock that stamps files; what changed later is read again.
+    /// The listing time, by the clock that timestamps files. Entries changed later are read again.
     listed: LogTime,
     moves: Moves,
-    /// What was read, where somebody asks for it.
+    /// Metadata of the entries that were read, if recording is enabled.
     seen: Option<Mutex<HashMap<Vec<u8>, Stat>>>,
 }
 
-/// What a walk found, and by which patterns it left something out.
+/// The result of a walk, including the exclude patterns that matched.
 #[derive(Default)]
 struct Walk {
     entries: Vec<Entry>,
@@ -152,10 +151,7 @@ struct Walk {
 }
 
 impl DirectorySource {
-    /// Opens the tree's root.
-    ///
-    /// # Errors
-    /// When it is not there or no directory.
+    /// Opens the root of the tree. Fails if it is missing or not a directory.
     pub fn open(name: &str, config: &DirectoryConfig) -> Result<Self, SourceError> {
         let root = Root::open(&config.path)
             .map_err(|error| out_of_reach(name, &config.path, error.into()))?;
@@ -177,22 +173,22 @@ impl DirectorySource {
         })
     }
 
-    /// Tells of links that lead out of all these places.
+    /// Enables reporting of links whose targets are outside all of these roots.
     pub(super) fn among(self, places: Vec<PathBuf>) -> Self {
         Self { places, ..self }
     }
 
-    /// Believes stamps that are older than this.
+    /// Sets the listing time. Only older timestamps are trusted.
     pub(super) fn listed_at(self, listed: LogTime) -> Self {
         Self { listed, ..self }
     }
 
-    /// Remembers what everything was when it was read.
+    /// Enables recording of each entry's metadata as it is read.
     pub(crate) fn remembering(self) -> Self {
         Self { seen: Some(Mutex::default()), ..self }
     }
 
-    /// What everything was when it was read, by path.
+    /// Returns the recorded metadata by path.
     pub(crate) fn seen(&self) -> HashMap<Vec<u8>, Stat> {
         let seen =
             self.seen.as_ref().map(|seen| seen.lock().unwrap_or_else(PoisonError::into_inner));
@@ -206,11 +202,10 @@ impl DirectorySource {
         }
     }
 
-    /// The same without the agent's own directory, by whatever path the tree leads to it: a backup would hold
-    /// the keys that open it, and grow by what the last one left in the spool.
+    /// Excludes the agent's state directory, by whatever path it is reached. Otherwise a backup
+    /// would contain the keys that decrypt it, and the previous backup's spool files.
     ///
-    /// # Errors
-    /// When it cannot be looked at, or is the root itself.
+    /// Fails if the directory cannot be inspected or is the root of the source.
     pub fn without(self, own: &Path) -> Result<Self, SourceError> {
         let failed = |error| out_of_reach(&self.name, &self.path, error);
         let hidden = rustix::fs::stat(own).map(|raw| identity(&raw));
@@ -228,10 +223,8 @@ impl DirectorySource {
         self.understood.get().unwrap_or(&self.selection)
     }
 
-    /// One entry as it is now, not followed if it is a link.
-    ///
-    /// # Errors
-    /// When it is not there, cannot be looked at, or is nothing that is backed up.
+    /// Returns the current entry at `path` without following symbolic links. Fails if it is
+    /// missing, inaccessible or of an unsupported type.
     pub fn entry(&self, path: &[u8]) -> std::io::Result<Entry> {
         let raw = if path.is_empty() {
             rustix::fs::fstat(self.root.fd())?
@@ -244,7 +237,7 @@ impl DirectorySource {
         Ok(entry(path.to_vec(), kind, &raw, place))
     }
 
-    /// Where an entry's content goes.
+    /// Returns how the entry's content is stored.
     fn place(&self, path: &[u8], kind: ItemKind) -> Place {
         match kind == ItemKind::File && self.keys.matches(path) {
             true => Place::KeyBundle,
@@ -269,7 +262,7 @@ impl DirectorySource {
         Ok(walk)
     }
 
-    /// Lists one directory; returns its subdirectories.
+    /// Lists one directory and returns its subdirectories.
     fn list_directory(&self, path: &[u8], walk: &mut Walk) -> rustix::io::Result<Vec<Vec<u8>>> {
         let exclude = &self.selection().exclude;
         let fd = self.root.directory(path)?;
@@ -322,8 +315,8 @@ impl DirectorySource {
         }
     }
 
-    /// Puts in the directories above chosen entries, which a restore needs, and leaves out the
-    /// ones that were only passed through.
+    /// Adds the ancestors of selected entries, which a restore needs. Directories that were only
+    /// traversed stay excluded.
     fn add_parents(&self, walk: &mut Walk) -> Result<(), SourceError> {
         let chosen: std::collections::BTreeSet<Vec<u8>> =
             walk.entries.iter().map(|entry| entry.path.clone()).collect();
@@ -397,12 +390,12 @@ impl Source for DirectorySource {
         Ok(reading)
     }
 
-    /// Looks again, where something was gone or another when it was to be read.
+    /// Walks the tree again if a listed file was missing or replaced when it was read.
     fn prove(&self) -> Result<Proof, SourceError> {
         if self.moves.is_empty() {
             return Ok(Proof::default());
         }
-        // One that is gone now is told by the next backup.
+        // If the root has disappeared, the next backup reports it.
         let Ok(Walk { entries, .. }) = self.look() else { return Ok(Proof::default()) };
         let missed = self.moves.missed(&entries);
         let is_owed_another = !missed.is_empty();
@@ -412,11 +405,11 @@ impl Source for DirectorySource {
 }
 
 impl DirectorySource {
-    /// What there is to say of a walk. `entries`: where `include` takes everything, links, keys and a file that is
-    /// not empty are enough.
+    /// Builds the listing from a walk. If `include` selects everything, `entries` only needs to
+    /// contain the links, the key files and one non-empty file.
     fn judge(&self, walk: Walk, entries: &[Entry]) -> Listing {
         let Walk { mut listing, left_out, .. } = walk;
-        // They may match what nobody could list.
+        // Patterns may match entries that could not be listed.
         if listing.unknown.is_empty() {
             let left_out = &left_out.all;
             listing.troubles.extend(unmatched(entries, &self.selection, &self.keys, left_out));
@@ -425,10 +418,10 @@ impl DirectorySource {
         listing
     }
 
-    /// Everything that is there now, sorted.
+    /// Walks the whole tree and returns its entries sorted by path.
     fn look(&self) -> Result<Walk, SourceError> {
         let mut walk = self.walk()?;
-        // Only now it shows which patterns are names.
+        // Only the walk reveals which patterns are literal names.
         let exclude = &self.selection.exclude;
         if let Some(names) = walk.left_out.names(exclude) {
             let (include, exclude) = (self.selection.include.clone(), exclude.as_names(&names));
@@ -441,7 +434,7 @@ impl DirectorySource {
         Ok(walk)
     }
 
-    /// Opens an entry, with what it is now.
+    /// Opens an entry and returns its reader with its current metadata.
     fn begin(&self, entry: &Entry) -> Result<(Box<dyn Reading + '_>, Stat), ReadError> {
         match entry.kind {
             ItemKind::Directory => {
@@ -453,14 +446,14 @@ impl DirectorySource {
                 };
                 Ok((self.whole(&stat, Vec::new(), xattrs), stat))
             }
-            // Linux keeps user attributes on files and directories only.
+            // Linux supports user extended attributes only on files and directories.
             ItemKind::Symlink => {
                 let (target, stat) = self.link(entry)?;
                 Ok((self.whole(&stat, target, Ok(Vec::new())), stat))
             }
             ItemKind::File | ItemKind::Object | ItemKind::Record | ItemKind::Other(_) => {
                 let file = self.root.file(&entry.path).map_err(|error| match error {
-                    // A link now where a file was listed: the file is gone.
+                    // A symbolic link has replaced the listed file.
                     rustix::io::Errno::LOOP => ReadError::Vanished,
                     other => other.into(),
                 })?;
@@ -473,7 +466,7 @@ impl DirectorySource {
         }
     }
 
-    /// Something without content.
+    /// Returns a reader for an entry without content.
     fn whole(
         &self,
         stat: &Stat,
@@ -534,7 +527,7 @@ impl From<rustix::io::Errno> for ReadError {
     }
 }
 
-/// The kind of an entry, if it is one that is backed up.
+/// Returns the item kind, or `None` for an unsupported file type.
 fn entry_kind(raw: &rustix::fs::Stat) -> Option<ItemKind> {
     match FileType::from_raw_mode(raw.st_mode) {
         FileType::RegularFile => Some(ItemKind::File),
@@ -548,12 +541,12 @@ fn is_directory(raw: &rustix::fs::Stat) -> bool {
     FileType::from_raw_mode(raw.st_mode) == FileType::Directory
 }
 
-/// Which file or directory it is, under all of its names.
+/// Returns the device and inode, which identify a file regardless of its path.
 const fn identity(raw: &rustix::fs::Stat) -> (u64, u64) {
     (raw.st_dev, raw.st_ino)
 }
 
-/// What `stat` said, in our words.
+/// Converts a raw `stat` result.
 pub(crate) fn stat(raw: &rustix::fs::Stat) -> Stat {
     let nanoseconds = |value| u32::try_from(value).unwrap_or(0);
     Stat {
@@ -569,10 +562,10 @@ pub(crate) fn stat(raw: &rustix::fs::Stat) -> Stat {
     }
 }
 
-/// The extended attributes of an open file or directory, sorted by name. Those of a file system
-/// that has none are none.
+/// Returns the extended attributes of an open file or directory, sorted by name. The list is empty
+/// if the file system does not support them.
 pub(crate) fn attributes_of(fd: impl AsFd) -> Result<Vec<Xattr>, ReadError> {
-    // Asked for the length first: nearly all files have none.
+    // Query the length first, because most files have no attributes.
     let len = match rustix::fs::flistxattr_query(&fd) {
         Ok(0) | Err(rustix::io::Errno::NOTSUP) => return Ok(Vec::new()),
         Ok(len) => len,
@@ -585,7 +578,7 @@ pub(crate) fn attributes_of(fd: impl AsFd) -> Result<Vec<Xattr>, ReadError> {
     for name in names[..len].split(|byte| *byte == 0).filter(|name| !name.is_empty()) {
         match rustix::fs::fgetxattr(&fd, name, value.as_mut_slice()) {
             Ok(len) => attributes.push(Xattr { name: name.to_vec(), value: value[..len].to_vec() }),
-            // Gone meanwhile, or only for eyes with more rights.
+            // The attribute was removed in the meantime, or requires more privileges.
             Err(rustix::io::Errno::NODATA | rustix::io::Errno::NOTSUP) => {}
             Err(error) => return Err(error.into()),
         }

@@ -1,4 +1,4 @@
-//! Sources that tell of their changes, so that each is backed up within seconds.
+//! Change notification for sources, so that each change is backed up within seconds.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -7,9 +7,9 @@ use std::sync::Arc;
 use proto::env::{BoxFuture, Env};
 use tokio_util::sync::CancellationToken;
 
-/// Hears of a source's changes, and knows which of them are in no point yet.
+/// Watches a source and tracks the changes that are not backed up yet.
 pub(crate) trait Follower: Any + Send + Sync {
-    /// Follows the source with this label until the agent stops.
+    /// Watches the named source until the agent stops.
     fn follow(
         self: Arc<Self>,
         source: String,
@@ -17,22 +17,23 @@ pub(crate) trait Follower: Any + Send + Sync {
         stop: CancellationToken,
     ) -> BoxFuture<'static, ()>;
 
-    /// Milliseconds until changes are to be backed up; `None`: there are none.
+    /// Returns the milliseconds until pending changes should be backed up, or `None` if there are
+    /// none.
     fn wait(&self) -> Option<u64>;
 
-    /// Returns when [`Self::wait`] may have another answer.
+    /// Completes when the result of [`Self::wait`] may have changed.
     fn rung(&self) -> BoxFuture<'_, ()>;
 
-    /// A point holds what was listed last.
+    /// Records that the last listing was committed in a backup.
     fn committed(&self);
 
-    /// What was listed last is in no point: it is still to be backed up.
+    /// Records that the last listing was not committed, so its changes are still pending.
     fn again(&self);
 
-    /// Whether it has heard nothing for so long that only the source itself can say what there is. It calls by
-    /// itself when it hears again.
+    /// Returns whether the watch has been silent for so long that the source must be queried
+    /// directly. The watcher notifies on its own when it recovers.
     fn is_deaf(&self) -> bool;
 }
 
-/// Those of a config, by source.
+/// The change watchers, by source name.
 pub(crate) type Followers = BTreeMap<String, Arc<dyn Follower>>;

@@ -1,4 +1,4 @@
-//! What a source watches over beside its backups.
+//! Guards: background monitors that a source runs in addition to its backups.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -15,65 +15,65 @@ use super::{Follower, SourceConfig};
 use crate::backup::BackupError;
 use crate::local::Local;
 
-/// A recovery point that was acknowledged, or found in the fleet.
+/// A backup that was acknowledged by, or found on, the coordinators.
 #[derive(Clone)]
 pub(crate) struct SeenPoint {
     pub(crate) sequence: Sequence,
     pub(crate) committed: LogTime,
     pub(crate) manifest: Arc<Manifest>,
-    /// Whether it is known to have a source as the point before has it, because that is costly to read.
+    /// Whether the backup is known to have carried over an expensive source from the previous
+    /// backup.
     pub(crate) is_partial: bool,
 }
 
-/// Hears of each new point at once, whatever else goes on.
+/// Receives each new backup immediately, even while its guard is busy.
 pub(crate) trait Listener: Send + Sync {
-    /// Takes note of it.
+    /// Handles a new backup.
     fn point(&self, point: &SeenPoint);
 }
 
-/// Watches over something, tells people how it is, and may do something about it.
+/// Monitors a condition, reports findings about it and may take corrective action.
 pub(crate) trait Guard: Send + Sync {
-    /// What findings and notes call it: the source's name, `/`, and its own.
+    /// Returns the name used in findings and saved state: the source's name, `/`, and the guard's
+    /// own name.
     fn label(&self) -> String;
 
-    /// What hears of new points for it.
+    /// Returns the listener that receives new backups for this guard.
     fn listener(&self) -> Arc<dyn Listener>;
 
-    /// What is to be told of it now, by a clock of milliseconds that nobody sets.
+    /// Returns the current findings. `now` is a monotonic time in milliseconds.
     fn look(&mut self, now: u64) -> Vec<v1::Finding>;
 
-    /// The kinds of findings that are over when it does not tell them any more.
+    /// Returns the finding kinds that are resolved when the guard stops reporting them.
     fn kinds(&self) -> &'static [&'static FindingKind];
 
-    /// Whether nobody can say now if a finding of this kind is over.
+    /// Returns whether it is currently unknown if findings of this kind are resolved.
     fn is_unsure(&self, now: u64, kind: &str) -> bool;
 
-    /// Points that it may have to go back to, with for how many milliseconds each is to be held.
+    /// Returns the backups that the guard may need to restore, each with a hold duration in
+    /// milliseconds.
     fn wanted(&self) -> Vec<(Sequence, u64)>;
 
-    /// What is to be remembered while the agent does not run.
+    /// Returns the state to persist across agent restarts.
     fn notes(&self) -> Value;
 
-    /// Does what is to be done now, which may take minutes.
-    ///
-    /// # Errors
-    /// What the agent may not go on after.
+    /// Performs any action that is due, which can take minutes. Errors are fatal to the agent.
     fn act<'a>(&'a mut self, service: &'a Local) -> BoxFuture<'a, Result<(), BackupError>>;
 }
 
-/// What a source's guards begin with.
+/// The context from which a source creates its guards.
 pub(crate) struct Watch<'a> {
     /// The source's name.
     pub(crate) source: &'a str,
     /// All sources of the agent.
     pub(crate) sources: &'a [SourceConfig],
-    /// What hears of its changes.
+    /// The source's change watcher.
     pub(crate) follower: Option<&'a dyn Follower>,
-    /// What guards before these noted, by label.
+    /// The state persisted by previous guards, by label.
     pub(crate) notes: &'a BTreeMap<String, Value>,
-    /// The agent's own directory.
+    /// The agent's state directory.
     pub(crate) state_dir: &'a Path,
     pub(crate) env: &'a Env,
-    /// Ends what they begin.
+    /// Stops the tasks that the guards start.
     pub(crate) stop: &'a CancellationToken,
 }

@@ -1,4 +1,4 @@
-//! What is at hand already, as a source: what a safety file of objects is made of.
+//! An in-memory source, used to build safety files of objects.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -10,10 +10,10 @@ use super::{
     Attributes, End, Entry, Held, Listing, Place, ReadError, Reading, Source, SourceError,
 };
 
-/// Kind, place and bytes, by path.
+/// Item kind, storage class and content, by path.
 type Contents = BTreeMap<Vec<u8>, (ItemKind, Place, Zeroizing<Vec<u8>>)>;
 
-/// Contents in memory. Each is read once.
+/// A source backed by memory. Each entry can be read only once.
 pub(crate) struct HeldSource {
     name: String,
     contents: Mutex<Contents>,

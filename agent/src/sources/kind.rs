@@ -1,5 +1,5 @@
-//! What every kind of source has to say of itself: how its table in `agent.toml` is read, and what can
-//! be done with it.
+//! The description that each kind of source registers: how its `agent.toml` table is parsed, and
+//! which features it supports.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -25,66 +25,68 @@ use crate::kubernetes::{KindCatalog, SecretPlace};
 use crate::patterns::{PatternError, Patterns};
 use crate::progress::Progress;
 
-/// Names of parts, with how many items each has.
+/// Item counts by group name.
 pub(crate) type Parts<'i> = BTreeMap<&'i [u8], u64>;
 
-/// A kind of source.
+/// The registry entry for a kind of source.
 #[derive(Debug)]
 pub(crate) struct Kind {
-    /// What `kind` in `agent.toml` says.
+    /// The value of `kind` in `agent.toml`.
     pub(crate) name: &'static str,
-    /// Reads its table. What makes no sense is a problem; an error is a table that is none of its.
+    /// Parses the source's table. Invalid values are recorded as problems; an error means that the
+    /// table does not deserialize.
     pub(crate) read: fn(&mut Table<'_>) -> Result<Arc<dyn Settings>, Error>,
-    /// What can be wrong with no other kind.
+    /// Issues specific to this kind.
     pub(crate) troubles: &'static [Trouble],
-    /// Its items, where they are no files.
+    /// Describes its items, if they are not files.
     pub(crate) items: Option<Items>,
-    /// How the changes of its items are put in lines, where that is not as for files.
+    /// Renders diffs of its items, if they differ from file diffs.
     pub(crate) telling: Option<&'static Telling>,
-    /// Parts of it that people think of as one, as namespaces are, with how many items each has.
+    /// Counts items per logical group, such as a namespace.
     pub(crate) parts: Option<fn(&[Item]) -> Parts<'_>>,
-    /// The path of the item that tells which of several a source is.
+    /// The path of the item that identifies which instance the source reads.
     pub(crate) identity: Option<&'static [u8]>,
     /// How its items count toward mass deletion and mass overwrite.
     pub(crate) loss: LossRules,
-    /// What people are told of no other kind.
+    /// Finding kinds specific to this kind.
     pub(crate) findings: &'static [FindingKind],
 }
 
-/// Items that only one kind of source has.
+/// Describes items that only one kind of source produces.
 #[derive(Debug)]
 pub(crate) struct Items {
-    /// What they are in a manifest, which does not say of which kind a source is.
+    /// Their item kind in a manifest, which does not record the kind of a source.
     pub(crate) kind: ItemKind,
-    /// Whether people call the one at this path so.
+    /// Returns whether the user-supplied name refers to the item at this path.
     pub(crate) is_called: fn(&[u8], Name<'_>) -> bool,
 }
 
-/// The name of an item, as somebody wrote it.
+/// An item name as supplied by a user.
 #[derive(Clone, Copy)]
 pub(crate) struct Name<'n> {
     pub(crate) text: &'n str,
-    /// The text as a pattern.
+    /// The text compiled as a pattern.
     pub(crate) pattern: &'n Patterns,
-    /// Where it has to be; none: anywhere.
+    /// Namespaces to search. If empty, all are searched.
     pub(crate) namespaces: &'n [String],
     /// The names of Kubernetes kinds.
     pub(crate) kinds: &'n KindCatalog,
 }
 
 impl Kind {
-    /// What is known of items like this one; nothing of files, directories and links, which any source may have.
+    /// Returns the description of items of this item's kind. Returns `None` for files, directories
+    /// and links, which any source can have.
     pub(crate) fn items_like(item: &Item) -> Option<&'static Items> {
         let mut all = KINDS.into_iter().filter_map(|kind| kind.items.as_ref());
         all.find(|items| items.kind == item.kind)
     }
 
-    /// The kind of this name.
+    /// Looks up a kind by name.
     pub(crate) fn named(name: &str) -> Option<&'static Self> {
         KINDS.into_iter().find(|kind| kind.name == name)
     }
 
-    /// All names, as people read them.
+    /// Formats all kind names as a list for messages.
     pub(crate) fn names() -> String {
         let names: Vec<String> = KINDS.iter().map(|kind| format!("{:?}", kind.name)).collect();
         match names.split_last() {
@@ -96,31 +98,31 @@ impl Kind {
     }
 }
 
-/// A `[[sources]]` table that is being read, without `kind` and `name`.
+/// A `[[sources]]` table being parsed, without `kind` and `name`.
 pub(crate) struct Table<'c> {
     pub(crate) value: Spanned<DeValue<'c>>,
-    /// The directory that relative paths are relative to.
+    /// The base directory for relative paths.
     pub(crate) base: &'c Path,
-    /// The agent's own directory, which no backup holds.
+    /// The agent's state directory, which is never backed up.
     pub(crate) state_dir: &'c Path,
-    /// The Secret that holds the KEK, which goes into key bundles by itself.
+    /// The Secret that holds the cluster key. It is stored in key bundles automatically.
     pub(crate) store_secret: Option<&'c SecretPlace>,
-    /// What makes no sense, each with its key and a remedy.
+    /// Validation problems, each with its key and a suggested fix.
     pub(crate) problems: &'c mut Vec<String>,
 }
 
 impl Table<'_> {
-    /// Its keys.
+    /// Deserializes the table.
     pub(crate) fn keys<T: DeserializeOwned>(&self) -> Result<T, Error> {
         T::deserialize(ValueDeserializer::from(self.value.clone()))
     }
 
-    /// Notes what makes no sense.
+    /// Records a validation problem.
     pub(crate) fn problem(&mut self, key: &str, words: impl std::fmt::Display) {
         self.problems.push(format!("sources.{key}: {words}"));
     }
 
-    /// The patterns of a key.
+    /// Compiles the patterns of a key, recording a problem if they are invalid.
     pub(crate) fn patterns(&mut self, key: &str, globs: &[String]) -> Patterns {
         self.checked(key, Patterns::new(globs))
     }
@@ -137,70 +139,70 @@ impl Table<'_> {
     }
 }
 
-/// What `agent.toml` says of one source, checked.
+/// The validated settings of one source.
 pub(crate) trait Settings: Any + Debug + Send + Sync {
-    /// Says all that a point depends on. What is not set is not said, so that a key that a later version brings
-    /// changes nothing for those who do not use it.
+    /// Adds every setting that affects a backup's content to the fingerprint. Unset values are
+    /// omitted, so a key added in a later version does not change the fingerprint unless it is
+    /// used.
     fn say(&self, said: &mut Said);
 
-    /// Opens the source for one backup. Within a Tokio runtime, and off its async threads.
-    ///
-    /// # Errors
-    /// When it is out of reach.
+    /// Opens the source for one backup. Call it within a Tokio runtime, but not on an async thread.
+    /// Fails if the source is unreachable.
     fn open(&self, name: &str, opening: &Opening<'_>) -> Result<Arc<dyn Source>, SourceError>;
 
-    /// Whether each of its changes is backed up within seconds.
+    /// Returns whether the source is watched, so that each change is backed up within seconds.
     fn is_followed(&self) -> bool {
         false
     }
 
-    /// What hears of its changes, where it is followed.
+    /// Returns the change watcher, if the source is watched.
     fn follower(&self, _env: &Env) -> Option<Arc<dyn Follower>> {
         None
     }
 
-    /// Whether it is read only when everything is backed up, and not with each change of another source.
+    /// Returns whether the source is expensive to read. Such a source is skipped in backups
+    /// triggered by a change to another source.
     fn is_costly(&self) -> bool {
         false
     }
 
-    /// A Secret of a cluster that holds keys which its data needs: whoever backs that up takes it for a key. Blocking.
+    /// Returns the Kubernetes Secret that holds keys needed for this source's data. The source that
+    /// backs up that Secret treats it as a key. Blocking.
     fn key_secret(&self, _opening: &Opening<'_>) -> Option<SecretPlace> {
         None
     }
 
-    /// What is watched over beside its backups. Blocking.
+    /// Creates the source's guards. Blocking.
     fn guards(&self, _watch: &Watch<'_>) -> Vec<Box<dyn Guard>> {
         Vec::new()
     }
 }
 
-/// What a source may need to know when a backup opens it.
+/// The context in which a backup opens a source.
 pub(crate) struct Opening<'a> {
-    /// The agent's own directory, which no backup holds.
+    /// The agent's state directory, which is never backed up.
     pub(crate) state_dir: &'a Path,
     /// All sources of the agent.
     pub(crate) sources: &'a [SourceConfig],
-    /// The items of all sources in the last point, sorted by source.
+    /// The items of all sources in the previous backup, sorted by source.
     pub(crate) items: &'a [Item],
     /// This source's metadata in the previous backup; empty if it has none.
     pub(crate) metadata: &'a [u8],
-    /// What hears of its changes, in a backup that is made because of them.
+    /// The source's change watcher, if changes triggered this backup.
     pub(crate) follower: Option<Arc<dyn Follower>>,
-    /// Whether the backup is made for a change, and not for everything.
+    /// Whether a change triggered the backup, as opposed to a backup of all sources.
     pub(crate) is_partial: bool,
-    /// Who watches the backup.
     pub(crate) progress: &'a dyn Progress,
-    /// Says that nobody waits for it any more, as when the agent stops.
+    /// Cancelled when the backup is abandoned, for example when the agent stops.
     pub(crate) over: &'a CancellationToken,
-    /// When the backup began.
+    /// The backup's start time.
     pub(crate) started: LogTime,
-    /// Where a source may write for as long as it is read.
+    /// A directory for temporary files while the source is being read.
     pub(crate) spool: &'a Path,
 }
 
 impl Opening<'_> {
-    /// Does what takes long to open a source, for as long as somebody waits for it.
+    /// Blocks on a slow open operation until it completes or the backup is cancelled.
     pub(crate) fn run<S: Source + 'static>(
         &self,
         name: &str,
@@ -211,31 +213,32 @@ impl Opening<'_> {
     }
 }
 
-/// One source.
+/// The configuration of one source.
 #[derive(Debug, Clone)]
 pub struct SourceConfig {
-    /// Label in manifests, findings and restores; the kind by default.
+    /// The name used in manifests, findings and restores. Defaults to the kind.
     pub name: String,
-    /// `None`: of none that `agent.toml` can name.
+    /// `None` for a source that cannot be configured in `agent.toml`.
     pub(crate) kind: Option<&'static Kind>,
     pub(crate) settings: Arc<dyn Settings>,
 }
 
 impl SourceConfig {
-    /// A source that whoever runs an agent as a library has opened already. No `agent.toml` can name one.
+    /// Wraps an already open source, for programs that embed the agent as a library. `agent.toml`
+    /// cannot configure such a source.
     #[must_use]
     pub fn of_open(source: Arc<dyn Source>) -> Self {
         Self { name: source.name().to_owned(), kind: None, settings: Arc::new(Open(source)) }
     }
 
-    /// Its settings, if they are of this kind.
+    /// Returns the settings if they are of type `T`.
     #[must_use]
     pub fn settings<T: 'static>(&self) -> Option<&T> {
         (&*self.settings as &dyn Any).downcast_ref()
     }
 }
 
-/// A source that is the same for each backup.
+/// Settings that return the same open source for every backup.
 struct Open(Arc<dyn Source>);
 
 impl Debug for Open {
@@ -252,12 +255,12 @@ impl Settings for Open {
     }
 }
 
-/// The sources of one kind, with their settings.
+/// Returns the names and settings of all sources with settings of type `T`.
 pub fn configs_of<T: 'static>(sources: &[SourceConfig]) -> impl Iterator<Item = (&str, &T)> {
     sources.iter().filter_map(|source| Some((source.name.as_str(), source.settings()?)))
 }
 
-/// Keys with their values, each with its length before it.
+/// Accumulates length-prefixed keys and values to fingerprint a source's settings.
 #[derive(Default)]
 pub(crate) struct Said(Vec<u8>);
 
@@ -277,7 +280,7 @@ impl Said {
         patterns.globs().iter().for_each(|glob| self.is(key, glob));
     }
 
-    /// What tells it from anything else that may be said.
+    /// Returns the fingerprint as a hex-encoded SHA-256 digest.
     pub(crate) fn digest(&self) -> String {
         hex::encode(Sha256::digest(&self.0))
     }

@@ -1,6 +1,7 @@
-//! A Kubernetes cluster as a source and as a target. The thinking is in pure rooms (`name`,
-//! `normal`, `given`, `made`, `select`, `order`, `decide`, `managers`, `moved`, `ending`, `defaults`, `pruned`, `runs`, `volume`); the others talk to the API server, and only they know
-//! the library that does.
+//! Kubernetes backup source and restore target.
+//!
+//! Naming, normalization, selection, ordering and restore decisions are in modules that perform no
+//! I/O. The other modules talk to the API server, and only they depend on the `kube` crate.
 
 mod aliases;
 mod api;
@@ -74,5 +75,5 @@ pub use source::KubernetesSource;
 use source::kinds_of;
 use watch::follow;
 
-/// The item that tells of which cluster a source's items are; all others are objects.
+/// Path of the item that identifies the source's cluster. All other items are Kubernetes objects.
 pub const CLUSTER_ITEM: &[u8] = b"cluster.json";

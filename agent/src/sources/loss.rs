@@ -1,4 +1,5 @@
-//! The rules that a kind of source gives to loss detection, and the content comparison that the kinds share. Pure.
+//! Data loss detection rules for each kind of source, and the content comparison that they share.
+//! Performs no I/O.
 
 use std::collections::HashSet;
 
@@ -7,9 +8,9 @@ use serde::{Deserialize, Serialize};
 
 /// Number of leading bytes that determine the format of some content.
 pub(crate) const HEAD_BYTES: usize = 4096;
-/// Shorter content says too little about its format.
+/// Minimum length for detecting the format of content.
 const FORMAT_BYTES_MIN: usize = 8;
-/// Shorter text is never taken for encoded data or for unrelated text.
+/// Minimum length for classifying text as encoded or unrelated.
 const TEXT_BYTES_MIN: usize = 32;
 /// Signatures of formats whose remaining bytes look random.
 const SIGNATURES: [&[u8]; 17] = [
@@ -58,7 +59,7 @@ pub(crate) const FILE_RULES: LossRules = LossRules {
     is_stream: false,
 };
 
-/// How to tell an overwritten item from an edited one.
+/// How to distinguish an overwritten item from an edited one.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Comparison {
     /// Every change is an edit; only deletion counts.
@@ -146,7 +147,8 @@ fn format(bytes: &[u8]) -> Format {
     if is_skewed { Format::Structured } else { Format::Random }
 }
 
-/// Whether text uses only the base64 alphabet, and switches between letters and digits more often than words do.
+/// Returns whether text uses only the base64 alphabet, and switches between letters and digits more
+/// often than words do.
 fn is_encoded(text: &[u8]) -> bool {
     let text = text.trim_ascii_end();
     let text = text.strip_suffix(b"==").or_else(|| text.strip_suffix(b"=")).unwrap_or(text);
@@ -159,7 +161,7 @@ fn is_encoded(text: &[u8]) -> bool {
         && switches * 4 >= text.len()
 }
 
-/// Whether the new text has at most a tenth of the old text's words.
+/// Returns whether the new text has at most a tenth of the old text's words.
 fn is_unrelated(old: &[u8], new: &[u8]) -> bool {
     fn words(text: &[u8]) -> HashSet<&[u8]> {
         let words = text.split(|byte| byte.is_ascii() && !byte.is_ascii_alphabetic());
@@ -171,7 +173,7 @@ fn is_unrelated(old: &[u8], new: &[u8]) -> bool {
         && old_words.intersection(&new_words).count() * 10 <= old_words.len()
 }
 
-/// The first directory of a path below `prefix`, as a group.
+/// Returns the first directory of a path below `prefix` as a group.
 pub(crate) fn top_folder(path: &[u8], prefix: &str, scope: GroupScope) -> Groups {
     let path = path.strip_prefix(prefix.as_bytes()).unwrap_or_default();
     let end = path.iter().position(|byte| *byte == b'/');

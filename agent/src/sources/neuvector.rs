@@ -1,5 +1,6 @@
-//! NeuVector as a source and as a target: its export, key by key, with the store Secret that opens its fields. What is
-//! in an export, the package `agent-neuvector` knows.
+//! NeuVector backup source and restore target. A backup holds each key of the configuration export,
+//! and the store Secret that decrypts its fields. The `agent-neuvector` crate implements the export
+//! format.
 
 mod api;
 mod cluster;

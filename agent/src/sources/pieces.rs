@@ -1,4 +1,6 @@
-//! Content in pieces. Equal pieces are sealed and sent once, so that it matters where a stream is cut.
+//! Splits content into pieces, by fixed size or by content-defined chunking (FastCDC). Identical
+//! pieces are encrypted and uploaded only once, so the boundaries determine how well data
+//! deduplicates.
 
 use std::io::{ErrorKind, Read};
 
@@ -7,33 +9,33 @@ use zeroize::Zeroizing;
 
 use super::{End, ReadError, Reading};
 
-/// No piece is longer. Files are cut at multiples of this.
+/// Maximum size of a piece. Files are split at multiples of this size.
 pub const PIECE_BYTES: u64 = 1 << 20;
 const PIECE: usize = 1 << 20;
-/// Of streams that are cut where their content says so: what was changed is in a piece of about this length.
+/// Average piece size for content-defined chunking.
 const MEAN: usize = 1 << 18;
 const LEAST: usize = 1 << 16;
 
 /// One piece of an entry's content.
 pub enum PieceData {
-    /// Bytes, at most [`PIECE_BYTES`] of them. Wiped on drop: they may be a secret's.
+    /// At most [`PIECE_BYTES`] bytes of data. Zeroized on drop because they may be secret.
     Bytes(Zeroizing<Vec<u8>>),
-    /// So many zeros.
+    /// A run of zeros with this length.
     Hole(u64),
 }
 
-/// How a stream is cut: of what follows, [`PIECE_BYTES`] or all that is left, how many bytes are the next
-/// piece. A source that knows where its records begin says it here.
+/// Chooses piece boundaries. Receives the next [`PIECE_BYTES`] bytes, or the rest of the stream,
+/// and returns the length of the next piece. A source can use it to split at record boundaries.
 pub type Cut = Box<dyn FnMut(&[u8]) -> usize + Send>;
 
-/// Cuts at equal lengths, as is best for what is written in place.
+/// Splits into fixed-size pieces, which suits data that is modified in place.
 #[must_use]
 pub fn evenly() -> Cut {
     Box::new(<[u8]>::len)
 }
 
-/// Cuts where the content itself says so. What is put in or taken out of a dump changes the pieces that it is in,
-/// and none after them.
+/// Splits at content-defined boundaries. An insertion or deletion changes only the pieces that
+/// contain it.
 #[must_use]
 pub fn by_content() -> Cut {
     Box::new(|bytes| {
@@ -42,26 +44,23 @@ pub fn by_content() -> Cut {
     })
 }
 
-/// Cuts whatever can be read.
+/// Splits a reader into pieces.
 pub struct Pieces<R> {
     from: R,
     cut: Cut,
-    /// What was read and is in no piece yet.
+    /// Buffered bytes that are not part of a piece yet.
     rest: Zeroizing<Vec<u8>>,
     is_over: bool,
     bytes: u64,
 }
 
 impl<R: Read> Pieces<R> {
-    /// Reads from here.
+    /// Creates a splitter that reads from `from`.
     pub fn new(from: R, cut: Cut) -> Self {
         Self { from, cut, rest: Zeroizing::default(), is_over: false, bytes: 0 }
     }
 
-    /// The next piece, `None` at the end.
-    ///
-    /// # Errors
-    /// When reading fails.
+    /// Returns the next piece, or `None` at the end of the stream.
     pub fn piece(&mut self) -> std::io::Result<Option<PieceData>> {
         self.fill()?;
         if self.rest.is_empty() {
@@ -79,19 +78,20 @@ impl<R: Read> Pieces<R> {
         Ok(Some(PieceData::Bytes(piece)))
     }
 
-    /// Bytes of all pieces so far.
+    /// Returns the total size of the pieces returned so far.
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// What it reads from.
+    /// Returns the underlying reader.
     pub fn into_inner(self) -> R {
         self.from
     }
 
     fn fill(&mut self) -> std::io::Result<()> {
         let mut have = self.rest.len();
-        // Never longer: growing would leave a copy behind that nobody wipes.
+        // Never grow the buffer beyond this: a reallocation would leave a copy that is not
+        // zeroized.
         self.rest.reserve_exact(PIECE - have);
         self.rest.resize(PIECE, 0);
         while have < PIECE && !self.is_over {
@@ -107,7 +107,7 @@ impl<R: Read> Pieces<R> {
     }
 }
 
-/// Bytes that a source has at hand.
+/// Reads content that is already in memory.
 pub(crate) struct Held {
     bytes: Zeroizing<Vec<u8>>,
     offset: usize,
@@ -123,7 +123,7 @@ impl Held {
 impl Reading for Held {
     fn piece(&mut self) -> Result<Option<PieceData>, ReadError> {
         let left = self.bytes.get(self.offset..).unwrap_or_default();
-        // Most fit into one piece, and need no copy.
+        // Most content fits in one piece and needs no copy.
         let piece = if self.offset == 0 && left.len() <= PIECE {
             std::mem::take(&mut self.bytes)
         } else {
@@ -154,7 +154,7 @@ mod tests {
         found
     }
 
-    /// Text that repeats nowhere.
+    /// Generates text without repetitions.
     fn dump(lines: u64) -> Vec<u8> {
         let line = |n: u64| format!("INSERT {n} {:x};\n", n.wrapping_mul(0x9e37_79b9_7f4a_7c15));
         (0..lines).flat_map(|n| line(n).into_bytes()).collect()

@@ -1,5 +1,5 @@
-//! What keeps a source from being proved complete, or a person should know of it. Those of one kind of
-//! source are in its folder.
+//! Source issues: problems that make a source incomplete or that the user should know about. Issues
+//! specific to one kind of source are defined in that kind's module.
 
 use std::cmp::Ordering;
 use std::hash::{Hash, Hasher};
@@ -9,36 +9,37 @@ use proto_types::FindingKind;
 use super::KINDS;
 use crate::finding_kinds::source as finding;
 
-/// A trouble by its finding.
+/// A problem with a source, identified by its finding kind.
 #[derive(Debug, Clone, Copy)]
 pub struct Trouble(&'static Details, Extent);
 
-/// What a trouble is about.
+/// The scope of an issue.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Extent {
-    /// Items, which are counted.
+    /// Individual items, which are counted.
     Items,
-    /// The source as a whole.
+    /// The whole source.
     Source,
-    /// The same, and what was read of it is known to be of no use as it is.
+    /// The whole source, and the data that was read is known to be unusable.
     Failure,
 }
 
-/// What is to be said of a trouble, and what follows from it.
+/// The messages and consequences of an issue.
 #[derive(Debug)]
 pub struct Details {
-    /// What people are told.
+    /// The finding to report.
     pub finding: &'static FindingKind,
-    /// The same of one item and of several, behind their number.
+    /// Singular and plural messages, shown after the item count.
     pub words: [&'static str; 2],
-    /// Why a source that has it is not proved complete, behind the number; none: it is, all the same.
+    /// Reason why the source is incomplete, shown after the item count. `None` if the issue does
+    /// not affect the backup status.
     pub unproved: Option<&'static str>,
-    /// Whether an item that has it is there, so that what the last point has of it stays.
+    /// Whether an affected item still exists, so that its version from the previous backup is kept.
     pub is_there: bool,
 }
 
 impl Details {
-    /// Of a source as a whole.
+    /// Creates the details of an issue that affects the whole source.
     pub(crate) const fn of_source(
         finding: &'static FindingKind,
         words: &'static str,
@@ -49,7 +50,7 @@ impl Details {
 }
 
 impl Trouble {
-    /// Nothing of the source can be taken.
+    /// The source cannot be read at all.
     pub const OUT_OF_REACH: Self = Self::of_source(&Details {
         finding: &finding::OUT_OF_REACH,
         words: ["the source is unreachable: backups keep its data from the last successful read";
@@ -57,26 +58,26 @@ impl Trouble {
         unproved: None,
         is_there: true,
     });
-    /// Its server runs and cannot give a snapshot.
+    /// The server is running but cannot provide a snapshot.
     pub const NOT_READY: Self = Self::of_source(&Details::of_source(
         &finding::NOT_READY,
         "timed out waiting for the source: it is sealed, has no leader, or its Kubernetes \
          operator reports that it is not ready",
         None,
     ));
-    /// Its server does not take the token.
+    /// The server rejects the token.
     pub const TOKEN_REFUSED: Self = Self::of_source(&Details::of_source(
         &finding::TOKEN_REFUSED,
         "the source rejected the agent's token: it has expired or lacks permission to take snapshots",
         None,
     ));
-    /// No snapshot of it counted.
+    /// Every snapshot was discarded.
     pub const SNAPSHOT_SPOILT: Self = Self::of_source(&Details::of_source(
         &finding::SNAPSHOT_SPOILT,
         "every snapshot of the source was discarded: each was damaged or did not come from the leader",
         None,
     ));
-    /// It could not be read.
+    /// An item could not be read.
     pub const UNREADABLE: Self = Self::new(&Details {
         finding: &finding::UNREADABLE,
         words: [
@@ -86,7 +87,7 @@ impl Trouble {
         unproved: Some("unreadable"),
         is_there: true,
     });
-    /// What was read of it is not whole.
+    /// An item was read only partially.
     pub const INCOMPLETE: Self = Self::new(&Details {
         finding: &finding::INCOMPLETE,
         words: [
@@ -97,7 +98,7 @@ impl Trouble {
         unproved: Some("incomplete"),
         is_there: true,
     });
-    /// It changed each time it was read.
+    /// An item changed every time it was read.
     pub const CHANGED_WHILE_READ: Self = Self::new(&Details {
         finding: &finding::CHANGED_WHILE_READ,
         words: [
@@ -107,7 +108,7 @@ impl Trouble {
         unproved: Some("changed while read"),
         is_there: false,
     });
-    /// It holds values sealed under a key that everybody knows.
+    /// An item contains values encrypted with a publicly known key.
     pub const FIXED_KEY: Self = Self::new(&Details {
         finding: &finding::FIXED_KEY,
         words: [
@@ -121,7 +122,7 @@ impl Trouble {
         unproved: None,
         is_there: false,
     });
-    /// It is a key, and the key bundle has no room for it.
+    /// A key does not fit in the key bundle.
     pub const KEYS_TOO_LARGE: Self = Self::new(&Details {
         finding: &finding::KEYS_TOO_LARGE,
         words: [
@@ -131,7 +132,7 @@ impl Trouble {
         unproved: None,
         is_there: false,
     });
-    /// A pattern of the config that says what to take, or names a key, and matches nothing.
+    /// A configured pattern that selects items or names a key matches nothing.
     pub const PATTERN_UNMATCHED: Self = Self::new(&Details {
         finding: &finding::PATTERN_UNMATCHED,
         words: [
@@ -141,7 +142,7 @@ impl Trouble {
         unproved: None,
         is_there: false,
     });
-    /// One that may be a precaution, and matches nothing.
+    /// A pattern that may be a precaution matches nothing.
     pub const PATTERN_UNUSED: Self = Self::new(&Details {
         finding: &finding::PATTERN_UNUSED,
         words: [
@@ -152,7 +153,7 @@ impl Trouble {
         is_there: false,
     });
 
-    /// Those that any source may have.
+    /// Issues that any source can have.
     const COMMON: [Self; 11] = [
         Self::OUT_OF_REACH,
         Self::NOT_READY,
@@ -167,17 +168,17 @@ impl Trouble {
         Self::PATTERN_UNUSED,
     ];
 
-    /// One of a kind of source.
+    /// Creates an issue that affects individual items.
     pub(crate) const fn new(details: &'static Details) -> Self {
         Self(details, Extent::Items)
     }
 
-    /// One of a source as a whole.
+    /// Creates an issue that affects the whole source.
     pub(crate) const fn of_source(details: &'static Details) -> Self {
         Self(details, Extent::Source)
     }
 
-    /// One by which a source has failed, although it was read.
+    /// Creates an issue that marks a source as failed even though it was read.
     pub(crate) const fn failure(details: &'static Details) -> Self {
         Self(details, Extent::Failure)
     }
@@ -186,19 +187,19 @@ impl Trouble {
         self.1
     }
 
-    /// All there are.
+    /// Returns all defined issues.
     pub(crate) fn all() -> impl Iterator<Item = Self> {
         let of_kinds = KINDS.into_iter().flat_map(|kind| kind.troubles);
         Self::COMMON.into_iter().chain(of_kinds.copied())
     }
 
-    /// What is to be said of it, and what follows from it.
+    /// Returns the issue's messages and consequences.
     #[must_use]
     pub const fn details(self) -> &'static Details {
         self.0
     }
 
-    /// Whether it is about the config, and about no item.
+    /// Returns whether the issue concerns the configuration rather than an item.
     pub(crate) fn is_of_config(self) -> bool {
         self == Self::PATTERN_UNMATCHED || self == Self::PATTERN_UNUSED
     }

@@ -1,12 +1,14 @@
-//! Patterns of a source's table that match nothing: mistyped, or of something that is gone. Pure.
+//! Finds patterns in a source's configuration that match nothing, because of a typo or a deleted
+//! item. Performs no I/O.
 
 use std::collections::BTreeSet;
 
 use super::{Entry, Place, Trouble, Troubles};
 use crate::patterns::{Patterns, Selection};
 
-/// Returns a trouble for each pattern that matches nothing. Patterns that may be precautions (all of `exclude`, and
-/// wildcards in `keys`) get a lower severity. `left_out`: the positions of the `exclude` patterns that matched.
+/// Returns an issue for each pattern that matches nothing. Patterns that may be precautions (all of
+/// `exclude`, and wildcards in `keys`) get a lower severity. `left_out` holds the indices of the
+/// `exclude` patterns that matched.
 pub(crate) fn unmatched(
     entries: &[Entry],
     selection: &Selection,
@@ -54,7 +56,7 @@ mod tests {
             include: patterns(&["site [eu].conf", "*.key", "site.conf", "left*"]),
             exclude: patterns(&["left [out]", "*.tmp", "temp"]),
         };
-        // It is there, and not taken.
+        // `left [out]` exists but is excluded.
         let keys = patterns(&["prod [eu].key", "left [out]", "*.pem"]);
         let Selection { include, exclude } = selection;
         let config = DirectoryConfig { path: temp.path().to_owned(), include, exclude, keys };

@@ -1,5 +1,8 @@
-//! Vault as a source and as a target: a snapshot of its leader together with the unseal keys that were proved to open
-//! it. `binding`, `records`, `told`, `restore/decide` and `restore/verdict` are pure; `api` talks to Vault, `cluster` to Kubernetes.
+//! Vault backup source and restore target. A backup holds a snapshot from the leader, and the
+//! unseal keys that were verified to decrypt it.
+//!
+//! The `api` module calls Vault, and `cluster` calls Kubernetes. AppBinding parsing, records,
+//! diffs, restore decisions and result evaluation perform no I/O.
 
 mod api;
 mod binding;

@@ -1,29 +1,30 @@
-//! What becomes of a store secret. Pure: tables, and their tests.
+//! Decision tables for a missing, invalid or replaced cluster key. Performs no I/O.
 
 use super::Change;
 
-/// What is in the place, as far as a decision asks.
+/// State of the stored key, without the key itself.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Presence {
-    /// Nothing.
+    /// No key is stored.
     Missing,
-    /// Too short, damaged, or no KEK.
+    /// The data is too short, damaged, or not a KEK.
     Unusable,
-    /// A KEK.
+    /// A valid KEK.
     There,
 }
 
-/// What an agent does when it starts.
+/// Action to take when the agent starts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Start {
-    /// It is there.
+    /// Use the stored key.
     Use,
-    /// It is gone, and one that was prepared to follow it is there: the newest point may be wrapped
-    /// under that one already.
+    /// Use the prepared key, because the current one is lost. The newest backup may already be
+    /// wrapped with it.
     UsePrepared,
-    /// A new one is made.
+    /// Generate a new key.
     Make(Change),
-    /// Nobody ever made keys here: that is `strongroom agent init`'s, and more likely a wrong directory.
+    /// Fail, because no key was ever created here. Only `strongroom agent init` creates the first
+    /// key, and the directory is probably wrong.
     NeverMade,
 }
 
@@ -37,14 +38,14 @@ pub(crate) const fn at_start(current: Presence, is_prepared: bool, used_before: 
     }
 }
 
-/// What a running agent does before a backup.
+/// Action to take before each backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Look {
-    /// Nothing changed.
+    /// The key is unchanged.
     Keep,
-    /// The one that is there is used from now on.
+    /// Adopt the stored key.
     TakeOver(Change),
-    /// A new one is made.
+    /// Generate a new key.
     Make(Change),
 }
 

@@ -1,4 +1,4 @@
-//! A store secret in a file of the agent's directory.
+//! Stores the cluster key in a file in the agent's directory.
 
 use std::path::{Path, PathBuf};
 
@@ -8,16 +8,16 @@ use proto::input_file::InputLimit;
 use super::{Found, Place};
 use crate::home::{HomeError, load_kek, move_durably, sync_directory, write_new};
 
-/// The one in use.
+/// File with the current key.
 pub(crate) const KEK_FILE: &str = "kek.key";
-/// The one that is to follow.
+/// File with the prepared key.
 pub(super) const NEXT_FILE: &str = "kek.next";
-/// What stood there and was no KEK; numbered, so that none is lost.
+/// Prefix of the numbered files that preserve invalid key data.
 pub(super) const ASIDE: &str = "kek.unusable";
-/// A KEK that stood here when another place had one already; numbered.
+/// Prefix of the numbered files that preserve a local KEK when other storage already has one.
 const UNUSED: &str = "kek.unused";
 
-/// `kek.key` and what stands beside it.
+/// Key storage in `kek.key` and its sibling files.
 pub(crate) struct FilePlace {
     directory: PathBuf,
 }
@@ -36,8 +36,8 @@ impl FilePlace {
         numbered.find(|path| std::fs::symlink_metadata(path).is_err())
     }
 
-    /// Another place has the store secret from now on. A KEK that is not the one there is kept aside: it may
-    /// open something.
+    /// Removes the local key after a move to other storage. A key that differs from the one there
+    /// is saved aside, because it may still decrypt some backups.
     pub(super) fn leave(&self, is_same: bool) -> Result<(), HomeError> {
         let path = self.path(KEK_FILE);
         if is_same {
@@ -60,7 +60,8 @@ fn read(path: &Path) -> Result<Found, HomeError> {
     match load_kek(path) {
         Ok(kek) => Ok(Found::There(kek)),
         Err(HomeError::KeyMissing { .. }) => Ok(Found::Missing),
-        // Another key, or one of a newer program, was put there by mistake: nothing is lost yet.
+        // A different type of key, or one from a newer version, is an error instead: it was put
+        // there by mistake, and nothing is lost yet.
         Err(HomeError::Key { source, .. }) if !source.is_of_another() => Ok(Found::Unusable),
         Err(error) => Err(error),
     }
@@ -74,14 +75,14 @@ impl Place for FilePlace {
     fn prepared(&self) -> Result<Option<Kek>, HomeError> {
         match read(&self.path(NEXT_FILE))? {
             Found::There(kek) => Ok(Some(kek)),
-            // Cut by a crash before anything was sealed under it.
+            // A crash truncated the file before anything was encrypted with the key.
             Found::Missing | Found::Unusable => Ok(None),
         }
     }
 
     fn prepare(&self, kek: &Kek) -> Result<(), HomeError> {
         let (path, partial) = (self.path(NEXT_FILE), self.path("kek.partial"));
-        // Left by a crash between these lines.
+        // Remove any leftover from a crash between the next two steps.
         let _ = std::fs::remove_file(&partial);
         write_new(&partial, kek.to_text().as_bytes())?;
         move_durably(&partial, &path)
@@ -101,7 +102,7 @@ impl Place for FilePlace {
         if let Found::Unusable = read(&current)?
             && let Some(aside) = self.free(ASIDE)
         {
-            // A copy and not a move: at no moment is there neither.
+            // Copy instead of moving, so that the key file never disappears.
             let bytes = InputLimit::CREDENTIAL.read(&current).map_err(|source| HomeError::Io {
                 what: "read",
                 path: current.clone(),

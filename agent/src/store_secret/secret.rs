@@ -1,5 +1,5 @@
-//! A store secret in a Kubernetes Secret of the cluster, which outlives the agent's pod and its volume. Its keys
-//! are named as the files of the other place.
+//! Stores the cluster key in a Kubernetes Secret, which outlives the agent's pod and volume. The
+//! Secret's keys have the same names as the files of the file storage.
 
 use std::future::Future;
 use std::path::{Path, PathBuf};
@@ -15,15 +15,15 @@ use super::{Found, Place};
 use crate::home::HomeError;
 use crate::kubernetes::{ApiFailure, OwnSecret, SecretData, SecretPlace};
 
-/// The Secret, which was asked once at least.
+/// Key storage in a Kubernetes Secret that has been queried at least once.
 pub(crate) struct KubernetesPlace {
     secret: OwnSecret,
-    /// For people.
+    /// Display name of the Secret.
     name: String,
 }
 
-/// A place is asked between two steps of a backup, and nothing else may happen before it answered. The
-/// runtime's other work goes on meanwhile.
+/// Blocks on a future. The storage is accessed between backup steps, which must not continue until
+/// it responds. Other tasks on the runtime keep running.
 fn wait<T>(answer: impl Future<Output = T>) -> T {
     tokio::task::block_in_place(|| Handle::current().block_on(answer))
 }
@@ -33,7 +33,8 @@ fn found(data: &SecretData, key: &str) -> Result<Found, HomeError> {
     let Some(text) = file_text(bytes).map(Zeroizing::new) else { return Ok(Found::Unusable) };
     match Kek::from_text(&text) {
         Ok(kek) => Ok(Found::There(kek)),
-        // Another key, or one of a newer program, was put there by mistake: nothing is lost yet.
+        // A different type of key, or one from a newer version, was put there by mistake. Fail,
+        // because nothing is lost yet.
         Err(source) if source.is_of_another() => {
             Err(HomeError::Key { path: PathBuf::from(key), source })
         }
@@ -45,7 +46,7 @@ fn text_of(kek: &Kek) -> ByteString {
     ByteString(kek.to_text().as_bytes().to_vec())
 }
 
-/// The prepared one takes its place. Without one it did so before.
+/// Makes the prepared key current. Does nothing if it was already promoted.
 fn promoted(data: &mut SecretData) {
     let Some(next) = data.remove(NEXT_FILE) else { return };
     if let (Ok(Found::Unusable), Some(bytes)) = (found(data, KEK_FILE), data.get(KEK_FILE)) {
@@ -56,7 +57,7 @@ fn promoted(data: &mut SecretData) {
     data.insert(KEK_FILE.to_owned(), next);
 }
 
-/// Takes a directory's KEK, and the one that is to follow it, where there is none that can be used.
+/// Imports the current and prepared keys from a directory, unless the Secret has a usable key.
 fn adopt(data: &mut SecretData, kek: &Kek, next: Option<&Kek>) {
     if let Ok(Found::Missing | Found::Unusable) = found(data, KEK_FILE) {
         data.insert(NEXT_FILE.to_owned(), text_of(kek));
@@ -66,8 +67,8 @@ fn adopt(data: &mut SecretData, kek: &Kek, next: Option<&Kek>) {
 }
 
 impl KubernetesPlace {
-    /// Connects, and moves there what the agent's directory has, where the Secret has none: `agent init` and
-    /// `agent enroll` make a KEK there.
+    /// Connects, and moves the key from the agent's directory into the Secret if the Secret has
+    /// none. `agent init` and `agent enroll` create the key in the directory.
     pub(crate) fn open(place: &SecretPlace, directory: &Path) -> Result<Self, HomeError> {
         let name = format!("{}/{}", place.namespace, place.name);
         let secret = wait(OwnSecret::connect(place))
@@ -134,7 +135,7 @@ mod tests {
             let mut data = SecretData::new();
             data.extend(before.clone().map(|before| (KEK_FILE.to_owned(), before)));
             let is_taken = before.as_ref() != Some(&text_of(&other));
-            // Done twice, as after an answer that was lost.
+            // Run twice, like a retry after a lost response.
             for _ in 0..2 {
                 adopt(&mut data, &kek, Some(&next));
             }
@@ -153,7 +154,7 @@ mod tests {
         promoted(&mut data);
         assert!(matches!(found(&data, KEK_FILE), Ok(Found::There(kek)) if kek.is(&new)));
         assert_eq!(data.len(), 1);
-        // Done again, as after an answer that was lost.
+        // Run again, like a retry after a lost response.
         promoted(&mut data);
         assert!(matches!(found(&data, KEK_FILE), Ok(Found::There(kek)) if kek.is(&new)));
 

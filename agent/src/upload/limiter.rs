@@ -1,26 +1,26 @@
-//! Holds all uploads of a backup together under so many bytes per second.
+//! Bandwidth limit shared by all uploads of a backup.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
 
 use proto_types::env::Clock;
 
-/// A limit on bytes per second, shared by several streams.
+/// Limits the combined bytes per second of several streams.
 pub(crate) struct Limiter {
     bytes_per_second: u64,
     clock: Arc<dyn Clock>,
-    /// When all that was let through so far is paid off, in microseconds of elapsed time.
+    /// Elapsed time in microseconds at which the next bytes may be sent.
     paid_micros: Mutex<u64>,
 }
 
 impl Limiter {
-    /// 0: no limit.
+    /// Creates a limiter. A rate of 0 means unlimited.
     pub(crate) fn new(bytes_per_second: u64, clock: Arc<dyn Clock>) -> Self {
         Self { bytes_per_second, clock, paid_micros: Mutex::new(0) }
     }
 
-    /// How much to send at once: at least four times a second, so that nobody takes a slow
-    /// upload for a broken one.
+    /// Returns the chunk size, chosen to send four times per second so that a slow upload is not
+    /// mistaken for a stalled one.
     pub(crate) fn chunk_bytes(&self, most: usize) -> usize {
         const LEAST: usize = 4 << 10;
         match self.bytes_per_second {
@@ -29,7 +29,7 @@ impl Limiter {
         }
     }
 
-    /// Waits until `bytes` more may go.
+    /// Waits until `bytes` more bytes may be sent.
     pub(crate) async fn pass(&self, bytes: usize) {
         let wait = self.reserve(bytes as u64);
         if !wait.is_zero() {
@@ -44,7 +44,7 @@ impl Limiter {
         let now = self.clock.elapsed_millis().saturating_mul(1000);
         let cost = u128::from(bytes) * 1_000_000 / u128::from(self.bytes_per_second);
         let mut paid = self.paid_micros.lock().unwrap_or_else(PoisonError::into_inner);
-        // Time without sending is not saved up.
+        // Idle time does not accumulate into a burst.
         let begin = (*paid).max(now);
         *paid = begin.saturating_add(u64::try_from(cost).unwrap_or(u64::MAX));
         Duration::from_micros(begin - now)

@@ -1,3 +1,5 @@
+//! Integration tests for backups of a directory source against a mock control plane.
+
 use std::os::unix::fs::symlink;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -15,10 +17,10 @@ use proto_types::{BundleId, Code};
 use crate::story::Story;
 use crate::tree;
 
-/// Stamps of what was just written prove nothing; these are old.
+/// Waits until the file timestamps are old enough to be trusted for change detection.
 fn settle(root: &std::path::Path) {
     let path = root.to_owned();
-    // The change time cannot be set: wait until the clock has ticked well past it.
+    // The ctime cannot be set, so wait until the clock is well past it.
     let changed = || std::os::unix::fs::MetadataExt::ctime_nsec(&std::fs::metadata(&path).unwrap());
     let _ = changed();
     let probe = root.parent().unwrap().join("probe");
@@ -67,7 +69,7 @@ async fn backup_first_delta_unchanged_and_back() {
     story.restore(1, &copy).await;
     tree::assert_equal(&source, &copy);
 
-    // Nothing changed: a statement, no lease, no file.
+    // An unchanged backup commits only a statement, without a lease or an upload.
     story.fleet.take_calls();
     let second = story.backup().await;
     assert!(second.unchanged);
@@ -98,7 +100,7 @@ async fn backup_touched_files_are_read_and_still_unchanged() {
     tree::rich(&source);
     settle(&source);
     story.backup().await;
-    // The change time moves, and nothing else.
+    // Change only the ctime.
     tree::mode(&source, "big", 0o600);
     tree::mode(&source, "big", 0o400);
     settle(&source);
@@ -119,13 +121,13 @@ async fn backup_goes_on_after_the_agent_lost_all_but_its_keys() {
     settle(&source);
     story.backup().await;
 
-    // The cache of a restarted agent is believed: nothing is fetched or read.
+    // A restarted agent trusts its cache and downloads nothing.
     story.start_agent();
     story.fleet.take_calls();
     assert!(story.backup().await.unchanged);
     assert!(!story.fleet.take_calls().contains_key("read_bundle"));
 
-    // Lost, it is made anew from the fleet; the same bytes are not sent again.
+    // A lost cache is rebuilt from the coordinators, and no data is uploaded again.
     story.engine = None;
     std::fs::remove_dir_all(story.path("state/cache")).unwrap();
     story.start_agent();
@@ -134,7 +136,7 @@ async fn backup_goes_on_after_the_agent_lost_all_but_its_keys() {
     assert!(story.fleet.take_calls()["read_bundle"] >= 4);
     assert_eq!(story.fleet.lock().uploaded, before);
 
-    // Damaged, it is not believed.
+    // A damaged cache is not trusted.
     story.engine = None;
     for file in std::fs::read_dir(story.path("state/cache/bundles")).unwrap() {
         let path = file.unwrap().path();
@@ -177,7 +179,7 @@ async fn invariant_b4_secrets_are_in_the_key_bundle_only_and_carried_on() {
         assert!(!needs.contains(&first.key_bundle_id[..]), "the old one is dropped");
         assert!(!needs.contains(&first.wraps_id[..]));
     }
-    // The other secret was not read again; it came from the last key bundle.
+    // The unchanged secret was copied from the previous key bundle instead of being read again.
     let copy = story.path("copy");
     story.restore(2, &copy).await;
     tree::assert_equal(&source, &copy);
@@ -206,7 +208,8 @@ async fn backup_full_is_made_when_much_changed_and_repacks() {
     settle(&source);
     let delta = story.backup().await;
     assert_eq!(delta.base_manifest_id, first.manifest_id);
-    // Over a quarter, and over half of the first bundle is dead: it is swept up.
+    // Over a quarter of the items changed and over half of the first bundle is unused, so it is
+    // repacked.
     for n in 4..30 {
         tree::write(&source, &format!("f{n:02}"), &tree::noise(3000, 200 + n));
     }
@@ -264,7 +267,7 @@ async fn backup_refuses_keys_that_are_not_the_pinned_ones() {
     let error = story.try_backup(false).await.unwrap_err();
     assert_eq!(error.code(), Code::WrongKey);
     story.fleet.lock().signing_key = ours;
-    // Nothing is stuck: with the right keys it goes on.
+    // Backups resume once the keys are correct.
     assert_eq!(story.backup().await.sequence, 1);
 }
 
@@ -285,14 +288,15 @@ async fn backup_tells_what_it_could_not_keep_and_takes_it_back() {
         assert_eq!(state.points[0].proofs[0].state(), proto::v1::ProofState::Proved);
     }
     std::fs::remove_file(fifo).unwrap();
-    // Also by an agent that does not remember having raised it, and of a source that has another name now.
+    // A restarted agent also clears findings that it does not remember, including those of a
+    // renamed source.
     let (kind, subject) = ("source-unreadable".to_owned(), "before".to_owned());
     let old = v1::Finding { kind: kind.clone(), subject: subject.clone(), ..Default::default() };
     story.fleet.lock().findings.insert((kind, subject), old);
     story.start_agent();
     story.backup().await;
     assert!(story.fleet.lock().findings.is_empty());
-    // Nothing is reported twice, nor by an agent that begins where nothing stands.
+    // No findings are reported again, even by a restarted agent when none are open.
     for restart in [false, true] {
         if restart {
             story.engine = None;
@@ -334,7 +338,7 @@ async fn backup_of_all_around_the_agent_has_nothing_of_its_state() {
     assert!(!paths.iter().any(|path| path.starts_with("state")), "{paths:?}");
 }
 
-/// The system's clock, some days ahead.
+/// The system clock, advanced by a number of days.
 struct Ahead(u64);
 
 impl proto_types::env::Clock for Ahead {
@@ -356,7 +360,7 @@ async fn invariant_b4_a_new_data_key_comes_with_a_key_bundle_that_holds_the_old_
     let first = story.backup().await;
     story.env.clock = std::sync::Arc::new(Ahead(31));
     story.start_agent();
-    // Nothing new is sealed, so no new key is needed.
+    // Nothing new is encrypted, so no new key is needed.
     assert!(story.backup().await.unchanged);
     tree::write(&source, "conf/new", b"sealed under the new key");
     settle(&source);
@@ -404,7 +408,8 @@ async fn a_reader_keeps_its_point_while_it_does_other_things_and_no_longer_than_
     let store = story.store(PointSelector::Newest).await;
     let asked_ms = story.fleet.lock().read_ttl_ms;
     assert!((60_000..=600_000).contains(&asked_ms), "minutes, and not {asked_ms} ms");
-    // Nothing is read. The fleet lets go of it once, as after a sleep of this machine.
+    // The reader is idle. The coordinators drop its lease once, as they would after this machine
+    // was suspended.
     story.fleet.lock().faults.forget_reads = 1;
     let mut calls = std::collections::BTreeMap::new();
     for _ in 0..500 {
@@ -431,9 +436,9 @@ async fn invariant_k3_an_agent_notices_that_acknowledged_points_are_gone() {
         tree::write(&story.source(), "file", text.as_bytes());
         story.backup().await;
     }
-    // What it notes within a second of the last note it notes when it ends.
+    // Closing flushes the acknowledgments from within a second of the last write.
     story.engine.as_mut().unwrap().close().await;
-    // The fleet goes back to its first point, and the agent starts anew.
+    // Roll the coordinators back to the first backup, and restart the agent.
     {
         let mut state = story.fleet.lock();
         state.points.truncate(1);
@@ -480,14 +485,14 @@ async fn invariant_k3_an_unchanged_point_is_believed_only_with_the_clusters_sign
         let opened =
             OpenedPoint::open(store, &story.kek(), &mut KnownHeads::nothing(), &story.env).await;
         assert_eq!(opened.err().map(|error| error.code()), Some(code), "{what}");
-        // Nor does the agent build on it.
+        // The agent does not build on the forged backup either.
         story.start_agent();
         let error = story.try_backup(false).await.unwrap_err();
         assert_eq!(error.code(), code, "{what}: {error}");
     }
 }
 
-/// Whether a point lists every bundle that its manifest names.
+/// Returns whether a backup lists every bundle that its manifest references.
 async fn lists_all(story: &Story, sequence: u64) -> bool {
     let point = story.open(sequence).await;
     let listed: Vec<BundleId> = point.info().bundles.iter().map(|entry| entry.id).collect();
@@ -505,7 +510,7 @@ async fn backup_of_what_came_back_lists_the_bundle_that_has_it() {
     let away = story.path("away");
     std::fs::rename(source.join("f0"), &away).unwrap();
     story.backup().await;
-    // It is sealed anew, in one bundle with something that goes again.
+    // The file is encrypted again, in the same bundle as a file that is then deleted.
     std::fs::rename(&away, source.join("f0")).unwrap();
     tree::write(&source, "new", b"for a while");
     let third = story.backup().await;
@@ -518,7 +523,8 @@ async fn backup_of_what_came_back_lists_the_bundle_that_has_it() {
     story.backup().await;
     assert!(lists_all(&story, 5).await);
 
-    // As agents left it that forgot to list it: what can be found is found, and the next point has all.
+    // Simulate an agent that failed to list the bundle. The restore still finds it, and the next
+    // backup lists every bundle.
     let manifest = story.open(3).await.manifest().clone();
     let item = manifest.items.iter().find(|item| item.key.path == b"f0").unwrap();
     let (forgotten, _) = item.content[0].config_blob().unwrap();
@@ -547,7 +553,7 @@ async fn backup_of_what_came_back_lists_the_bundle_that_has_it() {
     tree::assert_equal(&source, &back);
 }
 
-/// Renames things between their listing and their reading.
+/// Renames files after they are listed and before they are read.
 struct Renaming {
     source: PathBuf,
     is_done: AtomicBool,
@@ -593,7 +599,7 @@ async fn backup_has_what_is_renamed_while_it_runs() {
     assert!(!story.fleet.lock().findings.contains_key(&changed));
 }
 
-/// Each change of a source with few items is a quarter of them, and a full manifest follows.
+/// In a source with few items, any change affects a quarter of them and triggers a full manifest.
 #[tokio::test(flavor = "multi_thread")]
 async fn of_a_large_file_that_is_alone_only_what_changed_is_sent() {
     const MIB: usize = 1 << 20;
@@ -602,7 +608,8 @@ async fn of_a_large_file_that_is_alone_only_what_changed_is_sent() {
     tree::write(&story.source(), "db", &bytes);
     story.backup().await;
     let mut sent = Vec::new();
-    // A little at its end, most of it, and a little again: then what is left of the first bundle moves.
+    // Change the end, then most of the file, then the end again, which repacks the rest of the
+    // first bundle.
     for (changed, seed) in [(0, 2), (5, 3), (0, 4), (0, 5)] {
         bytes.splice(..changed * MIB, tree::noise(changed * MIB, seed));
         bytes.push(b'x');

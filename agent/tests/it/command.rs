@@ -1,4 +1,4 @@
-//! A source that is the output of a command.
+//! Integration tests for the `command` source, which backs up a command's output.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,7 +10,7 @@ use proto::v1::{self, ProofState};
 use crate::story::Story;
 use crate::tree;
 
-/// Counts how often it ran, and ends as a file says.
+/// A command that counts its runs and reads its exit code from a file.
 const DUMP: &str = r#"
 [[sources]]
 name = "database"
@@ -40,7 +40,7 @@ async fn command_output_is_kept_whole_or_as_it_was() {
     let first = story.backup().await;
     assert_eq!(proof(&first), ProofState::Proved);
 
-    // It fails half way, or gives next to nothing: what there was stays, and nobody calls it proved.
+    // After a failure or too little output, the previous data is kept and the source is incomplete.
     for (dump, code) in [("all", "1"), ("all", "0")] {
         std::fs::write(story.path("dump"), dump).unwrap();
         std::fs::write(story.path("code"), code).unwrap();
@@ -53,7 +53,7 @@ async fn command_output_is_kept_whole_or_as_it_was() {
         assert_eq!(std::fs::read(copy.join("database/shop.dump")).unwrap(), b"all of it");
     }
 
-    // A change elsewhere does not run it, and says nothing new of it.
+    // A change in another source does not run the command or change its status.
     let before = runs(&story);
     tree::write(&story.source(), "a", b"2");
     let request = BackupRequest { changes_only: true, ..BackupRequest::default() };
@@ -70,14 +70,15 @@ async fn command_output_is_kept_whole_or_as_it_was() {
     assert!(again.unchanged, "the same output is no change");
 }
 
-/// Begins another program, writes a secret, and does not end.
+/// A command that writes a secret, starts a child process, and does not exit.
 const SLOW: &str = r#"
 [[sources]]
 kind = "command"
 command = ["sh", "-c", "echo secret > {output}; sleep 100 & echo $! {output} > begun; mv begun running; wait"]
 "#;
 
-/// A stopped agent waits for nothing, and the program is in a group of its own, which no Ctrl-C reaches.
+/// A stopping agent does not wait for the command, and Ctrl-C does not reach the command's separate
+/// process group.
 #[tokio::test(flavor = "multi_thread")]
 async fn command_ends_with_a_backup_that_is_interrupted_and_leaves_nothing_unsealed() {
     let mut story = Story::with_keys(&[]).await;
@@ -92,7 +93,7 @@ async fn command_ends_with_a_backup_that_is_interrupted_and_leaves_nothing_unsea
     assert!(!Path::new(output).exists());
     until("what it began has ended", || {
         let state = std::fs::read_to_string(format!("/proc/{process}/stat"));
-        // Nobody may be there to wait for it.
+        // The process may remain a zombie if nothing reaps it.
         state.ok().is_none_or(|state| state.contains(") Z ")).then_some(())
     })
     .await;

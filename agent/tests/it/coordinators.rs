@@ -1,4 +1,4 @@
-//! Where a client finds the fleet when its own list has grown old.
+//! Integration tests for coordinator discovery when a client's address list is out of date.
 
 use proto::env::Env;
 use proto::fleet_client::FleetClient;
@@ -9,7 +9,7 @@ use proto_types::Code;
 
 use crate::fleet::{CLUSTER_NAME, Fleet, quick};
 
-/// Asks for a point where there is none: what counts is who says so.
+/// Requests a backup that does not exist. The error shows which coordinator responded.
 async fn ask(client: &FleetClient) -> proto::ApiError {
     let asked = client.call("asking", |channel| {
         let request = v1::GetPointRequest {
@@ -38,11 +38,11 @@ async fn coordinators_of_a_lost_fleet_are_passed_over_also_after_a_restart() {
     let first = client();
     first.turn_to(&fleet.addresses[2]);
     assert_eq!(ask(&first).await.code(), Code::PointNotFound);
-    // The next process has the old ones first in its list, and ends at the new one.
+    // A new process starts with the old coordinators and moves on to the new one.
     let next = client();
     assert_eq!(ask(&next).await.code(), Code::PointNotFound);
     assert_eq!(*next.channel().1, *fleet.addresses[2]);
-    // Only old ones are left.
+    // Only old coordinators remain.
     say([of(0); 3]);
     let refused = ask(&client()).await;
     assert_eq!(refused.code(), Code::Rollback);
@@ -82,7 +82,7 @@ async fn coordinators_that_joined_are_asked_when_those_of_the_config_have_gone()
     first.hear(vec![gone.clone(), joined.clone()]).await;
     assert_eq!(first.met(), std::slice::from_ref(&joined));
     assert_eq!(ask(&first).await.code(), Code::PointNotFound);
-    // The next process has it from the file; who tells of nobody takes nothing away.
+    // A new process reads the address from the file. An empty member list removes nothing.
     let next = client();
     assert_eq!(ask(&next).await.code(), Code::PointNotFound);
     next.hear(Vec::new()).await;

@@ -1,3 +1,5 @@
+//! Integration tests for export files.
+
 use std::path::Path;
 use std::sync::Arc;
 
@@ -18,7 +20,7 @@ async fn exported(story: &Story, out: &Path) {
     store.end().await;
 }
 
-/// A small point: its export has few blocks.
+/// Creates a small backup whose export has few tar blocks.
 async fn small() -> Story {
     let mut story = Story::begin().await;
     tree::write(&story.source(), "a.yaml", b"kind: ConfigMap");
@@ -33,7 +35,7 @@ async fn invariant_a1_an_export_restores_with_no_coordinator() {
     let mut story = Story::begin().await;
     tree::rich(&story.source());
     story.backup().await;
-    // A delta, so that the base has to come along.
+    // Use a delta backup, so that the export must include its base.
     tree::write(&story.source(), "conf/deep/er/b.yaml", b"changed");
     let second = story.backup().await;
     assert!(!second.base_manifest_id.is_empty());
@@ -75,7 +77,7 @@ async fn export_is_a_plain_tar_with_sums_and_never_overwrites() {
     let store = story.store(PointSelector::Newest).await;
     let again = write_export(&store, &file, &story.env, Arc::new(NoProgress)).await;
     assert!(matches!(again, Err(ExportError::Exists { .. })));
-    // A bundle that is damaged in the fleet makes no export, and leaves nothing behind.
+    // A damaged bundle on the coordinators fails the export and leaves no file.
     {
         let mut state = story.fleet.lock();
         for bytes in state.bundles.values_mut() {
@@ -136,7 +138,7 @@ async fn export_with_a_flipped_bit_is_refused_or_says_the_same() {
     let point = ExportPointStore::open(&file, &story.env).await.unwrap();
     let said = agent::point_store::PointStore::point(&point).clone();
     let bad = story.path("bad");
-    // Every seventh byte meets all fields, and runs in a moment.
+    // Every seventh byte covers all fields and keeps the test fast.
     for at in (0..whole.len()).step_by(7) {
         let mut bytes = whole.clone();
         bytes[at] ^= 1;
@@ -148,7 +150,7 @@ async fn export_with_a_flipped_bit_is_refused_or_says_the_same() {
                     matches!(code, Code::Damaged | Code::BadSignature | Code::UnsupportedVersion);
                 assert!(expected, "byte {at}: {error}");
             }
-            // Padding and modes of the tar itself mean nothing to us.
+            // Tar padding and file modes are ignored.
             Ok(store) => {
                 assert_eq!(*agent::point_store::PointStore::point(&store), said, "byte {at}");
             }
@@ -156,7 +158,7 @@ async fn export_with_a_flipped_bit_is_refused_or_says_the_same() {
     }
 }
 
-/// Whatever is damaged: what comes back is what was there, and what does not is named.
+/// Whatever the damage, restored items are correct and all other items are reported as lost.
 #[tokio::test(flavor = "multi_thread")]
 async fn export_that_is_damaged_gives_what_is_whole_and_names_the_rest() {
     let mut story = Story::begin().await;
@@ -178,7 +180,7 @@ async fn export_that_is_damaged_gives_what_is_whole_and_names_the_rest() {
     let mut round = 0;
     let mut try_it = async |bytes: &[u8], lost_max: usize| {
         std::fs::write(&bad, bytes).unwrap();
-        // Padding and modes of the tar itself mean nothing to us.
+        // Tar padding and file modes are ignored.
         if ExportPointStore::open(&bad, &story.env).await.is_ok() {
             return 0;
         }
@@ -202,7 +204,8 @@ async fn export_that_is_damaged_gives_what_is_whole_and_names_the_rest() {
         }
         point.lost().len()
     };
-    // What opens the point is in the first kilobytes, and is corrected as long as one byte is wrong.
+    // The data needed to open the backup is in the first kilobytes, where a single wrong byte is
+    // corrected.
     let (mut lost, step) = (0, whole.len() / 12);
     for at in (600..whole.len() - 1024).step_by(step) {
         let mut bytes = whole.clone();
@@ -228,8 +231,8 @@ async fn export_that_is_some_other_file_is_refused() {
     assert_eq!(missing.code(), Code::LocalIo);
 }
 
-/// Made by the first version of the format from the third point of a cluster: a full point, a
-/// delta, and a statement that nothing changed. Never changed; see docs/formats-export.md.
+/// The fixture was written with format version 1 from a cluster's third backup: a full backup, a
+/// delta, and an unchanged backup. Never modify it; see docs/formats-export.md.
 #[tokio::test(flavor = "multi_thread")]
 async fn export_of_version_1_opens_for_ever() {
     proto::tls::install_crypto_provider();

@@ -1,6 +1,8 @@
-//! A fake fleet: real gRPC over mutual TLS on loopback, several nodes over one state, which
-//! keeps the protocol's rules as far as an agent can notice, and can be told to misbehave. For
-//! the agent's own tests only; the real coordinators are tested with real agents elsewhere.
+//! Fake coordinators for the agent's tests, with fault injection.
+//!
+//! Several nodes share one state and serve real gRPC over mTLS on loopback. They enforce the
+//! protocol as far as an agent can observe it. Real coordinators are tested with real agents
+//! elsewhere.
 
 #[path = "fleet_keys.rs"]
 mod fleet_keys;
@@ -35,7 +37,7 @@ pub(crate) const FLEET: FleetId = FleetId::from_bytes([0xf1; 16]);
 pub(crate) const CLUSTER: ClusterId = ClusterId::from_bytes([0xc1; 16]);
 pub(crate) const CLUSTER_NAME: &str = "prod-eu";
 
-/// What the fleet keeps and how it misbehaves.
+/// The state shared by the fake coordinators, including the faults to inject.
 #[derive(Default)]
 pub(crate) struct State {
     pub(crate) signing_key: Vec<u8>,
@@ -50,46 +52,46 @@ pub(crate) struct State {
     pub(crate) leases: BTreeSet<Vec<u8>>,
     pub(crate) commits: HashMap<(Vec<u8>, u64), v1::Point>,
     pub(crate) calls: Vec<&'static str>,
-    /// Bytes that came in over all upload streams.
+    /// Total bytes received over all upload streams.
     pub(crate) uploaded: u64,
     pub(crate) read: u64,
     pub(crate) faults: Faults,
-    /// What operators want of the cluster's keys.
+    /// Key rotations that users have requested.
     pub(crate) orders: v1::KeyOrders,
-    /// Recovery keys before the one of now, as it says.
+    /// Previous recovery keys, as reported to the agent.
     pub(crate) former: Vec<v1::FormerRecoveryKey>,
-    /// Why the agent may not act; empty: it may.
+    /// Reason why the agent may not act, or empty if it may.
     pub(crate) held: String,
-    /// Which fleet each node says that it is of.
+    /// The fleet generation that each node reports.
     pub(crate) generations: BTreeMap<u64, Generation>,
-    /// For how long the last reader asked.
+    /// TTL requested for the latest read lease.
     pub(crate) read_ttl_ms: u64,
 }
 
-/// Each is used up when it strikes.
+/// Faults to inject. Counters and lists are consumed as the faults occur.
 #[derive(Default)]
 pub(crate) struct Faults {
-    /// Break the next upload streams after so many bytes.
+    /// Break the next upload streams after these numbers of bytes.
     pub(crate) break_uploads: Vec<u64>,
-    /// Commit, and lose the answer.
+    /// Number of commits that succeed but lose their response.
     pub(crate) lose_commit_answers: u32,
-    /// Take a report, and say that it failed.
+    /// Number of finding reports that are applied but return an error.
     pub(crate) lose_report_answers: u32,
-    /// Refuse the next agents' sessions, the last of these first.
+    /// Reject the next agent sessions with these codes, last first.
     pub(crate) refuse_sessions: Vec<Code>,
-    /// Refuse the next uploads with this code.
+    /// Reject the next uploads with these codes.
     pub(crate) refuse_uploads: Vec<Code>,
-    /// Break the next read streams after so many bytes.
+    /// Break the next read streams after these numbers of bytes.
     pub(crate) break_reads: Vec<u64>,
-    /// Flip a bit of what ranged reads return, so often.
+    /// Number of ranged reads that return a flipped bit.
     pub(crate) damage_ranges: u32,
-    /// Hash config bundles and forget them, for tests that measure memory.
+    /// Hash config bundles and discard them, for tests that measure memory.
     pub(crate) forget_config: bool,
-    /// Grant leases for so long.
+    /// TTL of the granted leases.
     pub(crate) lease_millis: Option<u64>,
-    /// Have forgotten the read leases that are renewed next, so many.
+    /// Number of read lease renewals that fail because the lease is gone.
     pub(crate) forget_reads: u32,
-    /// Offer this point instead of the newest.
+    /// Return this backup instead of the newest.
     pub(crate) offer_instead: Option<u64>,
 }
 
@@ -151,7 +153,7 @@ impl Fleet {
         self.state.lock().unwrap()
     }
 
-    /// How often a call was made since the last time this was asked.
+    /// Returns the count of each call since this method was last called.
     pub(crate) fn take_calls(&self) -> BTreeMap<&'static str, usize> {
         let mut counts = BTreeMap::new();
         for call in std::mem::take(&mut self.lock().calls) {
@@ -161,7 +163,7 @@ impl Fleet {
     }
 }
 
-/// Gives up soon, for tests of failures.
+/// Returns a retry policy with short timeouts, for failure tests.
 pub(crate) fn quick() -> RetryPolicy {
     RetryPolicy {
         call_timeout: Duration::from_secs(5),
@@ -302,7 +304,7 @@ impl State {
                 assert_eq!(wraps.predecessor.as_bytes()[..], changed.key_bundle_id[..]);
                 for id in &needs {
                     let needed = header(id);
-                    // Invariant B4, as the coordinators see it.
+                    // Check invariant B4 from the coordinators' side.
                     assert!(
                         needed.kind == BundleKind::Wraps
                             || needed.dek_ids.iter().all(|dek| keys.dek_ids.contains(dek)),
@@ -330,7 +332,8 @@ impl State {
         v1::Point { bundles: self.bundles_of(at), ..self.points[at].clone() }
     }
 
-    /// The newest point as a session tells it, whatever a test made of its number.
+    /// Returns the newest backup for a session response, even if a test changed its sequence
+    /// number.
     fn head(&self) -> Option<v1::Point> {
         let newest = self.points.last()?;
         Some(v1::Point { bundles: self.bundles_of(self.points.len() - 1), ..newest.clone() })

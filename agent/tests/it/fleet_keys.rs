@@ -1,4 +1,4 @@
-//! What the fake fleet answers about keys: only what the agent's own tests ask.
+//! The fake coordinators' `Keys` service. It implements only the calls that the agent's tests make.
 
 use proto::v1;
 use proto::v1::keys_server::Keys;

@@ -1,4 +1,5 @@
-//! Points that go between their listing and their reading.
+//! Integration test for backups that are pruned after the history lists them and before it reads
+//! them.
 
 use agent::heads::KnownHeads;
 use agent::history::{self, Comparison, Detail, Reader, Side};
@@ -19,7 +20,7 @@ async fn history_passes_over_points_that_go_while_it_reads() {
     let info = |wire| PointInfo::from_wire(newest.info().fleet, wire).unwrap();
     let mut points: Vec<PointInfo> = wires.into_iter().map(info).collect();
     let reader = Reader::with(&newest, vec![&kek], &heads);
-    // Point 3 goes before its manifest is read, and point 1 before its content is.
+    // Remove backup 3 before its manifest is read, and backup 1 before its content is read.
     let of_first = story.open(1).await.manifest().config_bundles();
     for id in of_first.into_iter().chain([points[2].manifest]) {
         story.fleet.lock().bundles.remove(&id.as_bytes()[..]).unwrap();
@@ -46,7 +47,7 @@ async fn history_passes_over_points_that_go_while_it_reads() {
         "{told:?}"
     );
 
-    // Only what is not listed any more was removed: all else is damage.
+    // Only a backup that is no longer listed counts as pruned. Any other read failure is damage.
     unread.extend(told[2][0].unread.clone());
     points.remove(2);
     let removed = history::take_removed(&mut unread, &points);

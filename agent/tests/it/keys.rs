@@ -1,6 +1,6 @@
-//! Invariant B4 where keys change while a backup is made: at each of its steps by a hand, by an order,
-//! with another agent at work, and with a crash. What changes the key is told by the backup's own
-//! progress, so that it happens at the same place each time.
+//! Integration tests for invariant B4 when keys change during a backup: manual replacement in each
+//! phase, requested rotation, a second agent, and a crash. Progress events trigger the changes, so
+//! the timing is deterministic.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use proto_types::{Code, LogTime};
 use crate::story::{Story, options, restore};
 use crate::tree;
 
-/// Does something once, when a backup comes to a phase.
+/// Runs a callback once, when a backup reaches a phase.
 struct At<F>(Phase, AtomicBool, F);
 
 impl<F: Fn() + Send + Sync + 'static> Progress for At<F> {
@@ -36,7 +36,7 @@ async fn backup_with(
     work: impl Fn() + Send + Sync + 'static,
 ) -> Result<v1::Point, BackupError> {
     let at = Arc::new(At(phase, AtomicBool::new(false), work));
-    // With a limit even a small point is uploaded before its commit.
+    // With a bandwidth limit, even a small backup is uploaded before its commit.
     let limit_bytes_per_second = if phase == Phase::Uploading { 1 << 30 } else { 0 };
     let request = BackupRequest { limit_bytes_per_second, ..BackupRequest::default() };
     let result = story.engine.as_mut().unwrap().run(request, at.clone()).await;
@@ -44,8 +44,8 @@ async fn backup_with(
     result
 }
 
-/// The newest point opens with the KEK that stands in its place, whole, and by its keyring every older
-/// one does.
+/// Asserts that the stored KEK restores the newest backup, and that its keyring decrypts every
+/// older backup.
 async fn every_point_opens(story: &Story) {
     let newest = story.store(PointSelector::Newest).await;
     let sequence = newest.point().sequence.get();
@@ -134,7 +134,7 @@ async fn invariant_b4_keys_ordered_between_config_and_key_bundle_are_changed_wit
     assert!(story.backup().await.unchanged, "once ordered, once done");
 }
 
-/// A clock that people may set.
+/// The system clock, advanced by a number of milliseconds.
 struct Later(u64);
 
 impl Clock for Later {
@@ -154,7 +154,7 @@ async fn data_key_of_thirty_days_is_followed_by_another() {
     for (days, content) in [(0, "first"), (29, "second"), (31, "third"), (32, "fourth")] {
         story.env.clock = Arc::new(Later(days * 24 * 3_600_000));
         story.start_agent();
-        // No secret changes, which would need a key bundle by itself.
+        // Do not change a secret, because that alone would require a new key bundle.
         tree::write(&story.source(), "conf/a.yaml", content.as_bytes());
         key_bundles.push(story.backup().await.key_bundle_id);
     }
@@ -164,8 +164,8 @@ async fn data_key_of_thirty_days_is_followed_by_another() {
     every_point_opens(&story).await;
 }
 
-/// Another agent becomes the active one while this one is about to commit a rotated KEK: nothing of
-/// it counts, and the KEK in its place stays the one that opens the newest point (E1).
+/// Another agent becomes active just before this one commits a rotated KEK. The rotation has no
+/// effect, and the stored KEK still decrypts the newest backup (E1).
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_b4_of_two_agents_the_older_one_changes_no_key() {
     let mut story = Story::begin().await;
@@ -183,7 +183,7 @@ async fn invariant_b4_of_two_agents_the_older_one_changes_no_key() {
     assert_eq!(fenced.await.unwrap_err().code(), Code::StaleEpoch);
     assert_eq!(std::fs::read_to_string(kek_path(&story)).unwrap(), before);
     every_point_opens(&story).await;
-    // The older one is started again and is the active one: what it had prepared is finished.
+    // After a restart, the older agent is active again and finishes the prepared rotation.
     story.start_agent();
     story.backup().await;
     assert_ne!(std::fs::read_to_string(kek_path(&story)).unwrap(), before);
@@ -191,8 +191,8 @@ async fn invariant_b4_of_two_agents_the_older_one_changes_no_key() {
     every_point_opens(&story).await;
 }
 
-/// A rotation is acknowledged, and the answer is lost, or the agent dies before the new KEK has taken its
-/// place.
+/// A rotation is committed, but the response is lost or the agent crashes before it promotes the
+/// new KEK.
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_b4_a_crash_between_commit_and_the_new_keks_place_loses_no_key() {
     let mut story = Story::begin().await;
@@ -214,7 +214,7 @@ async fn invariant_b4_a_crash_between_commit_and_the_new_keks_place_loses_no_key
     assert_ne!(after, before);
     every_point_opens(&story).await;
 
-    // What is on the disk when the agent dies right after the acknowledgement.
+    // Recreate the files left by a crash right after the acknowledgment.
     story.engine = None;
     std::fs::rename(kek_path(&story), story.path("state/kek.next")).unwrap();
     std::fs::write(kek_path(&story), &before).unwrap();
@@ -226,7 +226,7 @@ async fn invariant_b4_a_crash_between_commit_and_the_new_keks_place_loses_no_key
     assert!(!story.path("state/kek.next").exists());
     every_point_opens(&story).await;
 
-    // And when it dies before the commit: what was prepared is finished with the next point.
+    // After a crash before the commit, the next backup finishes the prepared rotation.
     story.engine = None;
     let prepared = Kek::generate(&SystemRandom).to_text().to_string();
     std::fs::write(story.path("state/kek.next"), &prepared).unwrap();
@@ -236,7 +236,7 @@ async fn invariant_b4_a_crash_between_commit_and_the_new_keks_place_loses_no_key
     every_point_opens(&story).await;
 }
 
-/// A fleet that offers a recovery key of its own gets nothing sealed to it (K3).
+/// The agent encrypts nothing to a recovery key that the coordinators substitute (K3).
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_k3_a_recovery_key_that_the_pinned_one_did_not_name_is_refused() {
     let mut story = Story::begin().await;
@@ -281,7 +281,7 @@ async fn invariant_k3_a_recovery_key_that_the_pinned_one_did_not_name_is_refused
         assert_eq!(refused.code(), Code::WrongKey, "{what}: {refused}");
     }
     assert_eq!(story.fleet.lock().points.len(), 1);
-    // Named by the pinned one, over a step between.
+    // A key signed by the pinned key through one intermediate key is accepted.
     story.fleet.lock().former = vec![
         former(pinned, own.sign_successor(fleet, &other.public())),
         former(other.public(), other.sign_successor(fleet, &stranger.public())),
@@ -292,14 +292,15 @@ async fn invariant_k3_a_recovery_key_that_the_pinned_one_did_not_name_is_refused
     let store = story.store(PointSelector::Newest).await;
     let opener = Opener::Recovery(stranger);
     OpenedPoint::open(store, &opener, &mut KnownHeads::nothing(), &story.env).await.unwrap();
-    // It is remembered: the same answer without the way is no reason to refuse.
+    // The agent remembers the new key, so the chain is no longer required.
     story.fleet.lock().former = vec![];
     story.start_agent();
     assert!(story.backup().await.unchanged);
 }
 
-/// What a coordinator that wants to read puts in the place of the newest key bundle: a keyring of its own,
-/// wrapped to the fleet's recovery key and under whatever KEK, for this cluster or another one's.
+/// Simulates a malicious coordinator that replaces the newest key bundle with its own keyring, for
+/// this cluster or another. The keyring is wrapped to the fleet's recovery key and an arbitrary
+/// KEK.
 fn replace_keys(story: &Story, cluster: proto_types::ClusterId, signing: &bundle::SigningKey) {
     let random = &SystemRandom;
     let recovery = agent::home::load_recovery_public(&story.path("recovery.pub")).unwrap();
@@ -347,8 +348,8 @@ fn replace_keys(story: &Story, cluster: proto_types::ClusterId, signing: &bundle
     point.wraps_id = wraps.id.as_bytes().to_vec().into();
 }
 
-/// A coordinator that replaces a key bundle with one of its own, or with another cluster's: the agent
-/// refuses to go on from it and begins no new lineage, and who opens the point hears why (K3).
+/// If a coordinator substitutes its own key bundle or another cluster's, the agent neither builds
+/// on it nor starts a new lineage, and a reader gets an error (K3).
 #[tokio::test(flavor = "multi_thread")]
 async fn invariant_k3_a_key_bundle_of_a_coordinators_own_is_noticed_by_agent_and_reader() {
     let stranger = bundle::SigningKey::generate(&SystemRandom);
@@ -363,7 +364,7 @@ async fn invariant_k3_a_key_bundle_of_a_coordinators_own_is_noticed_by_agent_and
         let text = std::fs::read_to_string(path).unwrap();
         let own = bundle::SigningKey::from_text(&text).unwrap();
         replace_keys(&story, cluster, if own_key { &own } else { &stranger });
-        // The agent has kept nothing, as after a loss of its cache.
+        // Delete the agent's cache.
         std::fs::remove_dir_all(story.path("state/cache")).unwrap();
         story.start_agent();
         write_source(&story, "second");
@@ -371,7 +372,7 @@ async fn invariant_k3_a_key_bundle_of_a_coordinators_own_is_noticed_by_agent_and
         assert_eq!(refused.code(), expected, "{refused}");
         assert_eq!(story.fleet.lock().points.len(), 1, "nothing is built on it");
         assert!(!story.path("state/notices").exists(), "no key of its own was given up for it");
-        // A reader who has the signing key pinned, with the recovery key that it is sealed to.
+        // A reader with a pinned signing key and the matching recovery key also detects it.
         let mut heads = KnownHeads::nothing();
         let id = crate::fleet::CLUSTER;
         heads.pin(crate::fleet::FLEET, id, crate::fleet::CLUSTER_NAME, own.public()).unwrap();

@@ -1,15 +1,15 @@
-//! Trees that are large, and what a process took for one.
+//! Helpers that generate large directory trees and measure peak memory.
 
 use std::io::Write;
 
-/// The highest resident size so far, in MiB.
+/// Returns the peak resident set size of this process in MiB.
 pub(crate) fn peak_mebibytes() -> u64 {
     let status = std::fs::read_to_string("/proc/self/status").unwrap();
     let line = status.lines().find(|line| line.starts_with("VmHWM:")).unwrap();
     line.split_whitespace().nth(1).unwrap().parse::<u64>().unwrap() / 1024
 }
 
-/// A file that neither compresses nor repeats.
+/// Writes a large file that neither compresses nor deduplicates.
 pub(crate) fn big(path: &std::path::Path, mebibytes: u64) {
     let mut block = crate::tree::noise(1 << 20, 7);
     let mut file = std::fs::File::create(path).unwrap();
@@ -19,7 +19,7 @@ pub(crate) fn big(path: &std::path::Path, mebibytes: u64) {
     }
 }
 
-/// Small files that do not repeat, a hundred to a directory.
+/// Writes `count` distinct small files, 100 per directory.
 pub(crate) fn many(root: &std::path::Path, count: usize) {
     for number in 0..count {
         let directory = root.join(format!("d{:03}", number / 100));

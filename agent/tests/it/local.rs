@@ -1,3 +1,5 @@
+//! Integration tests for the agent's local gRPC API on its Unix socket.
+
 use std::time::{Duration, Instant};
 
 use agent::AgentError;
@@ -83,12 +85,12 @@ async fn local_backup_now_streams_progress_and_ends_with_the_point() {
     stop.cancel();
     running.await.unwrap().unwrap();
     assert!(!story.path("state/agent.sock").exists());
-    // The lock is given up, so that it can start again.
+    // The lock was released, so the agent can start again.
     story.start_agent();
     assert_eq!(story.backup().await.sequence, 2);
 }
 
-/// A directory with a long path, as an agent's may have.
+/// The agent's directory may have a long path.
 #[tokio::test(flavor = "multi_thread")]
 async fn local_socket_with_a_long_path_answers() {
     let mut story = Story::begin().await;
@@ -114,7 +116,7 @@ async fn local_one_backup_at_a_time_and_a_stop_interrupts_it() {
     tree::write(&story.source(), "big", &tree::noise(1 << 20, 1));
     let (stop, running) = start(&mut story);
     let mut client = connect(&story).await;
-    // So slow that it is still running when the second one asks.
+    // Throttle the backup so that it is still running at the second request.
     let slow = v1::BackupNowRequest { limit_bytes_per_second: 20_000, full: false };
     let stream = client.backup_now(slow).await.unwrap().into_inner();
     let again = client.backup_now(slow).await.unwrap_err();
@@ -132,20 +134,20 @@ async fn local_one_backup_at_a_time_and_a_stop_interrupts_it() {
     assert!(story.fleet.lock().points.is_empty(), "nothing was committed");
 }
 
-/// Whoever asks means what is there now, which a backup that runs already may have passed by.
+/// A requested backup must capture the current state, which a running backup may have missed.
 #[tokio::test(flavor = "multi_thread")]
 async fn local_backup_now_follows_one_that_nobody_asked_for() {
     let mut story = Story::with_keys(&[]).await;
     tree::write(&story.source(), "conf", b"a = 1");
     story.backup().await;
-    // Of a new source the agent makes a point by itself.
+    // The agent backs up a new source automatically.
     std::fs::create_dir(story.path("more")).unwrap();
     tree::write(&story.path("more"), "big", &tree::noise(1 << 20, 1));
     story.tables = "[[sources]]\nkind = \"directory\"\nname = \"more\"\npath = \"more\"\n";
     story.engine = None;
     let mut config = story.config();
     config.asks_for_no_schedule = false;
-    // So slowly that it still runs when somebody asks.
+    // Throttle that backup so that it is still running when the request arrives.
     config.upload.limit_bytes_per_second = 300_000;
     let stop = CancellationToken::new();
     let running = tokio::spawn(agent::run(config, story.env.clone(), stop.clone()));
@@ -158,7 +160,7 @@ async fn local_backup_now_follows_one_that_nobody_asked_for() {
     tree::write(&story.source(), "late", b"b = 2");
     let request = v1::BackupNowRequest::default();
     let asked = client.backup_now(request).await.unwrap().into_inner();
-    // One of those who ask is enough.
+    // Only one request can be queued.
     let again = client.backup_now(request).await.unwrap_err();
     assert_eq!(code(again), Code::Busy);
     let (phases, point) = last(asked).await.unwrap();
@@ -200,7 +202,7 @@ async fn local_the_agent_waits_for_a_fleet_that_is_out_of_reach() {
     let mut story = Story::begin().await;
     story.engine = None;
     let mut config = story.config();
-    // A port that was free a moment ago: nobody listens.
+    // Use a port that was just free, so nothing is listening on it.
     let free = std::net::TcpListener::bind("127.0.0.1:0").unwrap().local_addr().unwrap();
     config.coordinators.insert(0, free.to_string());
     let stop = CancellationToken::new();
@@ -215,7 +217,8 @@ async fn local_the_agent_waits_for_a_fleet_that_is_out_of_reach() {
 #[tokio::test(flavor = "multi_thread")]
 async fn local_the_agent_waits_for_what_is_mended_elsewhere() {
     let mut story = Story::begin().await;
-    // Before the fleet is restored, while a certificate has ended, and when it has not heard of many writes.
+    // These errors occur before the fleet is restored, while a certificate is expired, and after a
+    // session expires.
     story.fleet.lock().faults.refuse_sessions =
         vec![Code::Unauthenticated, Code::ClusterNotFound, Code::SessionExpired];
     let (stop, running) = start(&mut story);
@@ -230,11 +233,11 @@ async fn local_the_agent_waits_for_what_is_mended_elsewhere() {
 #[tokio::test(flavor = "multi_thread")]
 async fn local_backup_now_says_what_it_waits_for() {
     let mut story = Story::begin().await;
-    // Too large to come in the commit.
+    // Too large to be sent inline with the commit.
     tree::write(&story.source(), "big", &tree::noise(64 << 10, 1));
     let (stop, running) = start(&mut story);
     let mut client = connect(&story).await;
-    // Until it was told.
+    // Reject uploads until the progress stream reports the cause.
     story.fleet.lock().faults.refuse_uploads = vec![Code::NoSpace; 10_000];
     let request = v1::BackupNowRequest::default();
     let mut stream = client.backup_now(request).await.unwrap().into_inner();
@@ -266,7 +269,7 @@ async fn local_two_agents_in_one_directory_are_refused() {
     connect(&story).await;
     let second = agent::run(story.config(), story.env.clone(), CancellationToken::new());
     assert_eq!(second.await.unwrap_err().code(), Code::Busy);
-    // The first one's socket still answers.
+    // The first agent's socket still responds.
     connect(&story).await;
     stop.cancel();
     running.await.unwrap().unwrap();

@@ -1,5 +1,5 @@
-//! The agent through its public door: whole backups against a fake fleet that keeps the rules of
-//! the protocol and can be told to misbehave, and whole restores of what it kept.
+//! Integration tests for the agent's public API: end-to-end backups and restores against fake
+//! coordinators that enforce the protocol and can inject faults.
 
 mod backup;
 mod command;

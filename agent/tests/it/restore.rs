@@ -1,3 +1,5 @@
+//! Integration tests for restoring a backup into a directory.
+
 use std::os::unix::fs::symlink;
 use std::path::Path;
 use std::sync::Arc;
@@ -30,7 +32,8 @@ async fn invariant_a1_the_recovery_key_alone_opens_everything() {
     let store = story.store(PointSelector::Newest).await;
     let mut heads = KnownHeads::nothing();
     let point = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await.unwrap();
-    // Anybody can seal to a public key: without a pin only the fingerprint can be compared.
+    // Anyone can encrypt to a public key, so without a pinned signing key only the fingerprint can
+    // be compared.
     assert_eq!(point.origin(), Origin::Unproven(point.signer().fingerprint()));
     assert_eq!(point.freshness(), Some(Freshness::Unproven));
     assert!(heads.cluster(CLUSTER).is_none(), "what is not proven is no measure of later ones");
@@ -41,7 +44,7 @@ async fn invariant_a1_the_recovery_key_alone_opens_everything() {
     assert_eq!(report.safety_file, None);
 }
 
-/// Temporary files right in a directory.
+/// Lists the temporary files directly inside a directory.
 fn partials(to: &Path) -> Vec<String> {
     std::fs::read_dir(to)
         .unwrap()
@@ -65,13 +68,14 @@ async fn restore_again_finds_nothing_to_do() {
     let totals = Totals::of(lines(&plan));
     assert!(totals.changes_nothing(), "{totals:?}");
     assert_eq!(totals.unchanged, point.manifest().totals.items);
-    // What was interrupted is completed. A name that looks like one of ours may be a person's.
+    // An interrupted restore is completed. A file named like one of our temporary files may belong
+    // to the user.
     std::fs::remove_file(to.join("conf/zero")).unwrap();
     std::fs::remove_file(to.join("big")).unwrap();
     let digest = proto_types::BundleId::of(b"big");
     let partial = format!(".strongroom-{}.partial", hex::encode(&digest.as_bytes()[..8]));
     tree::write(&to, &partial, b"half");
-    // Directories are left with their attributes, but so that the owner may write into them.
+    // An interrupted restore leaves directories with their attributes, but writable by the owner.
     tree::mode(&to, "secrets", 0o700 | tree_mode(&story.source(), "secrets"));
     let report = story.restore(1, &to).await;
     assert_eq!(report.totals.create, 2);
@@ -128,7 +132,7 @@ async fn invariant_p1_what_is_overwritten_comes_back_from_the_safety_file() {
     }
     let store = agent::export::ExportPointStore::open(&safety, &story.env).await.unwrap();
     assert_eq!(store.kind(), agent::export::ExportKind::Safety);
-    // The machine that made it has seen the point that it has the number of.
+    // The machine that wrote the safety file has seen the backup whose sequence number it carries.
     let mut heads = KnownHeads::nothing();
     let newest = story.store(PointSelector::Newest).await;
     OpenedPoint::open(newest, &story.kek(), &mut heads, &story.env).await.unwrap();
@@ -157,7 +161,7 @@ async fn restore_skips_what_differs_when_told_so() {
     assert!(to.join("conf").is_file());
     assert!(to.join("secrets/unseal.key").is_file());
     assert!(report.totals.skip >= 5, "{:?}", report.totals);
-    // The other names of a file whose first name was skipped are made all the same.
+    // Other hard links to a file are created even if its first name was skipped.
     assert_eq!(std::fs::read(to.join("hard")).unwrap(), b"kind: ConfigMap\nname: a\n");
 }
 
@@ -197,7 +201,7 @@ async fn restore_never_removes_a_directory_with_contents() {
     let error = restore(&point, &overwrite).await.unwrap_err();
     assert_eq!(error.code(), Code::Conflict);
     assert!(to.join("big/precious").exists());
-    // An empty one gives way.
+    // An empty directory is replaced.
     std::fs::remove_dir_all(to.join("big")).unwrap();
     restore(&point, &overwrite).await.unwrap();
     tree::assert_equal(&story.source(), &to);
@@ -235,7 +239,7 @@ async fn invariant_b3_a_damaged_copy_is_found_and_another_is_read() {
     restore(&point, &options(&to)).await.unwrap();
     tree::assert_equal(&story.source(), &to);
 
-    // Damaged everywhere: an error, and never a wrong file.
+    // If every copy is damaged, the restore fails and writes no wrong file.
     story.fleet.lock().faults.damage_ranges = 1000;
     let to = story.path("never");
     let error = restore(&point, &options(&to)).await.unwrap_err();
@@ -252,7 +256,7 @@ async fn restore_that_fails_says_where_the_safety_file_is() {
     let point = story.open(1).await;
     let overwrite = options(&to).on_conflict(Policy::Overwrite);
     let mut plan = plan(&point, &overwrite).await;
-    // Appeared after the plan was made, so it is in no safety file.
+    // This file appears after planning, so it is not in the safety file.
     tree::write(&to, "link", b"appeared");
     let error = plan.execute(&run()).await.unwrap_err();
     assert_eq!(error.code(), Code::Conflict);
@@ -274,7 +278,8 @@ async fn restore_waits_for_no_other_into_the_same_target() {
     let error = restore(&story.open(1).await, &options(&to)).await.unwrap_err();
     assert_eq!(error.code(), Code::Busy);
     assert_eq!(std::fs::read_dir(&to).unwrap().count(), 0);
-    // Another test may be starting a program, which has a copy of it.
+    // Unlock explicitly: a child process that another test is spawning may hold a copy of the
+    // descriptor.
     other.unlock().unwrap();
     story.restore(1, &to).await;
     tree::assert_equal(&story.source(), &to);
@@ -287,7 +292,7 @@ async fn restore_that_does_not_equal_the_point_says_so() {
     story.restore(1, &to).await;
     let point = story.open(1).await;
     let mut plan = plan(&point, &options(&to)).await;
-    // Changed after the plan was made.
+    // Modify a file after planning.
     tree::write(&to, "conf/deep/er/b.yaml", b"meanwhile");
     let reports = plan.execute(&run()).await.unwrap();
     assert_eq!(reports[0].problem(), Some(Code::NotEqual));
@@ -361,7 +366,7 @@ async fn keys_that_are_wrong_are_told_before_anything_is_decrypted() {
     assert_eq!(swapped.code(), Code::WrongKey);
 }
 
-/// Puts a manifest of somebody's making in the place of the first point's.
+/// Replaces the first backup's manifest with a forged one.
 fn forge(story: &Story, cluster: ClusterId) {
     let random = &*story.env.random;
     let (kek, signing) = (Kek::generate(random), SigningKey::generate(random));
@@ -428,13 +433,13 @@ async fn invariant_k3_an_older_manifest_offered_as_new_is_refused() {
     let error = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await;
     assert_eq!(error.err().unwrap().code(), Code::Rollback);
 
-    // Asked for by its number it is no rollback, and with the pin its origin is proven.
+    // Requesting the backup by number is not a rollback, and the pinned key verifies its origin.
     let store = story.store(PointSelector::Sequence(Sequence::new(1))).await;
     let opened = OpenedPoint::open(store, &story.recovery(), &mut heads, &story.env).await;
     let opened = opened.unwrap();
     assert_eq!((opened.origin(), opened.freshness()), (Origin::Proven, None));
 
-    // The old manifest under the new number.
+    // Offer the old manifest under the new sequence number.
     {
         let mut state = story.fleet.lock();
         state.points[1].manifest_id = state.points[0].manifest_id.clone();
@@ -472,7 +477,7 @@ async fn inspect_verifies_shows_and_compares() {
     assert_eq!(paths(&diff.added), ["conf/new"]);
     assert_eq!(paths(&diff.removed), ["dangling"]);
 
-    // One flipped bit anywhere is found without a key.
+    // A flipped bit is detected without a key.
     let id = {
         let mut state = story.fleet.lock();
         let id = state.needs[1].iter().next().unwrap().clone();
@@ -497,7 +502,7 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
     story.backup().await;
     let point = story.open(1).await;
 
-    // Not there, and there but empty, as `mkdir` leaves it.
+    // The target is missing, or is an empty directory created by `mkdir`.
     story.restore(1, &story.path("new")).await;
     tree::assert_equal(&source, &story.path("new"));
     let empty = story.path("empty");
@@ -511,7 +516,7 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
     story.restore(1, &empty).await;
     tree::assert_equal(&source, &empty);
 
-    // Somebody's: only where it was asked for.
+    // The attributes of a non-empty directory change only on request.
     let theirs = story.path("theirs");
     std::fs::create_dir(&theirs).unwrap();
     tree::write(&theirs, "other", b"theirs");
@@ -527,7 +532,7 @@ async fn restore_gives_the_target_itself_its_mode_and_times() {
     let report = restore(&point, &overwrite).await.unwrap();
     let line = |root: &Path| tree::describe(root)[Path::new("")].clone();
     assert_eq!(line(&theirs), line(&source));
-    // What it was is kept (invariant P1).
+    // The previous attributes are saved (invariant P1).
     let safety = report.safety_file.expect("a safety file");
     let store = ExportPointStore::open(&safety, &story.env).await.unwrap();
     let mut heads = KnownHeads::nothing();
@@ -563,7 +568,7 @@ async fn restore_plan_says_which_attributes_differ() {
     assert!(of("big").changes.is_empty());
 }
 
-/// Somebody more may read a file, as the kernel keeps it.
+/// Returns a POSIX ACL, in the kernel's format, that grants one additional user read access.
 fn access_list() -> Vec<u8> {
     let anybody = u32::MAX;
     let entries = [
@@ -591,7 +596,7 @@ async fn restore_brings_lost_access_lists_and_capabilities_back() {
         ("shared", "system.posix_acl_access", access_list()),
         ("server", "security.capability", listens),
     ] {
-        // Only root gives capabilities, and not every file system has such lists.
+        // Only root can set capabilities, and not every file system supports ACLs.
         if xattr::set(source.join(path), name, &value).is_ok() {
             given.push((path, name, value));
         }
@@ -611,7 +616,7 @@ async fn restore_brings_lost_access_lists_and_capabilities_back() {
     for (path, name, value) in &given {
         assert_eq!(has(path, name).as_ref(), Some(value), "{name}");
     }
-    // What a directory gives to all that is made in it is not the file's.
+    // A restored file does not keep the ACL inherited from its directory's default ACL.
     if xattr::set(&to, "system.posix_acl_default", &access_list()).is_ok() {
         std::fs::remove_file(to.join("server")).unwrap();
         restore(&point, &overwrite).await.unwrap();
@@ -624,7 +629,8 @@ async fn restore_sets_the_attributes_of_all_names_of_a_file() {
     let story = rich().await;
     let to = story.path("to");
     story.restore(1, &to).await;
-    // One file with three names: setting its attributes under the first moves its times.
+    // One file has three hard links. Setting its attributes through the first changes the
+    // timestamps of all.
     tree::mode(&to, "hard", 0o600);
     tree::times(&to, "hard", 1, 1);
     let point = story.open(1).await;

@@ -1,5 +1,5 @@
-//! A source of a kind that the agent has never heard of: a state of records and the key that opens it, which
-//! only count together, and only if the source says so afterwards.
+//! Tests the `Source` trait with a custom source. The source has a state and the key that decrypts
+//! it, which are committed atomically and only if the source verifies them afterward.
 
 use std::io::Cursor;
 use std::sync::{Arc, Mutex};
@@ -20,9 +20,9 @@ const RECORD_BYTES: usize = 50_000;
 #[derive(Clone, Copy, PartialEq, Debug)]
 enum Mood {
     Good,
-    /// This entry breaks off at its end.
+    /// Reading this entry fails at its end.
     Cuts(&'static str),
-    /// All was read, and another one leads by then.
+    /// Everything is read, but the server has lost leadership by then.
     Deposed,
 }
 
@@ -46,7 +46,7 @@ impl Source for Safe {
             found(Entry {
                 path: path.into(),
                 kind: ItemKind::File,
-                // Nobody knows before it was read.
+                // The size is unknown until the entry is read.
                 size: 0,
                 attributes: Attributes::PRIVATE,
                 version: None,
@@ -87,7 +87,7 @@ fn content(generation: u64) -> Content {
     Content { key, state: tree::noise(20 * RECORD_BYTES, generation) }
 }
 
-/// An agent that has it beside a directory.
+/// Starts an agent with the custom source and a directory source.
 async fn begin() -> (Story, Arc<Safe>) {
     let mut story = Story::with_keys(&[]).await;
     tree::write(&story.source(), "a", b"1");
@@ -98,7 +98,7 @@ async fn begin() -> (Story, Arc<Safe>) {
     (story, safe)
 }
 
-/// What comes back of it: both parts, or neither.
+/// Restores the custom source, and checks that it has both parts or neither.
 async fn restored(story: &Story, point: &v1::Point) -> Option<Content> {
     let to = story.path(&format!("copy-{}", point.sequence));
     story.restore(point.sequence, &to).await;
@@ -115,7 +115,7 @@ async fn seam_a_state_and_its_key_count_together_and_only_if_their_source_proves
     let (mut story, safe) = begin().await;
     let bad =
         [(Mood::Cuts("key"), Unproved), (Mood::Cuts("state"), Unproved), (Mood::Deposed, Failed)];
-    // Before there is a good one, and after.
+    // Run the failures both before and after a successful backup.
     let rounds = bad.into_iter().chain([(Mood::Good, Proved)]);
     let mut good = None;
     for ((mood, proof), generation) in rounds.clone().chain(rounds).zip(1..) {

@@ -1,4 +1,5 @@
-//! Several sources of one cluster: what is wrong with one says nothing of the others.
+//! Integration tests for a cluster with several sources. A failure of one source does not affect
+//! the others.
 
 use std::fs;
 
@@ -31,7 +32,7 @@ async fn invariant_b4_a_source_out_of_reach_keeps_what_it_had_and_the_others_go_
     let first = story.backup().await;
     assert_eq!(proofs(&first), [("directory", Proved), ("vault", Proved)]);
 
-    // One cannot be reached. What the other lost is lost; nobody deleted anything of this one.
+    // One source is unreachable and keeps its items. Deletions in the other source are recorded.
     fs::rename(&vault, &away).unwrap();
     tree::write(&source, "a", b"2");
     fs::remove_file(source.join("gone")).unwrap();
@@ -41,10 +42,10 @@ async fn invariant_b4_a_source_out_of_reach_keeps_what_it_had_and_the_others_go_
     assert!(status.incomplete.starts_with("vault: could not be read"), "{}", status.incomplete);
     let found = ("source-out-of-reach".to_owned(), "vault".to_owned());
     assert!(story.fleet.lock().findings.contains_key(&found));
-    // Everything anew, under a new key bundle: what cannot be read stays where it is.
+    // A full backup with a new key bundle still keeps the items that cannot be read.
     let third = story.try_backup(true).await.unwrap();
     assert_eq!(proofs(&third), [("directory", Proved), ("vault", Failed)]);
-    // An agent that knows nothing but its keys goes on from there.
+    // An agent that has lost everything but its keys continues from that backup.
     story.engine = None;
     fs::remove_dir_all(story.path("state/cache")).unwrap();
     story.start_agent();
@@ -57,7 +58,7 @@ async fn invariant_b4_a_source_out_of_reach_keeps_what_it_had_and_the_others_go_
         tree::assert_equal(&source, &copy.join("directory"));
     }
 
-    // None can: there is nothing to make a point of.
+    // If no source is reachable, the backup fails.
     fs::rename(&source, story.path("lost")).unwrap();
     let error = story.try_backup(false).await.unwrap_err();
     assert_eq!(error.code(), Code::LocalIo);
@@ -66,7 +67,7 @@ async fn invariant_b4_a_source_out_of_reach_keeps_what_it_had_and_the_others_go_
     assert_eq!(story.fleet.lock().findings.len(), 2);
     fs::rename(story.path("lost"), &source).unwrap();
 
-    // It is back, and less: that is a deletion.
+    // The source returns with fewer items, which counts as a deletion.
     fs::rename(&away, &vault).unwrap();
     fs::remove_file(vault.join("old")).unwrap();
     let last = story.backup().await;
@@ -77,7 +78,7 @@ async fn invariant_b4_a_source_out_of_reach_keeps_what_it_had_and_the_others_go_
     assert!(story.fleet.lock().findings.is_empty());
 }
 
-/// It is the name of the item that tells which cluster a Kubernetes source is.
+/// Kubernetes sources use an item with this name to identify their cluster.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_file_called_cluster_json_is_a_file_like_any_other() {
     let mut story = Story::with_keys(&[]).await;

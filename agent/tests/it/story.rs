@@ -1,4 +1,4 @@
-//! A cluster's agent and its operator in one place: what the tests tell their stories with.
+//! Test fixture that combines an agent, fake coordinators and a user's client.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -25,13 +25,14 @@ pub(crate) struct Story {
     pub(crate) env: Env,
     pub(crate) fleet: Fleet,
     pub(crate) keys: &'static [&'static str],
-    /// Further tables of its config.
+    /// Additional TOML tables for the agent's configuration.
     pub(crate) tables: &'static str,
     pub(crate) engine: Option<Engine>,
 }
 
 impl Story {
-    /// A fleet of three, a registered cluster with its agent, and an empty source.
+    /// Starts three fake coordinators and the agent of a registered cluster, with an empty source
+    /// directory.
     pub(crate) async fn begin() -> Self {
         Self::with_keys(&["secrets/**"]).await
     }
@@ -78,7 +79,7 @@ impl Story {
         FleetClient::new(self.env.clone(), self.fleet.addresses.clone(), &tls, quick()).unwrap()
     }
 
-    /// Starts the agent, or starts it again as after a crash.
+    /// Starts the agent, or restarts it as after a crash.
     pub(crate) fn start_agent(&mut self) {
         self.start_agent_with(self.config());
     }
@@ -96,7 +97,7 @@ impl Story {
         let request = BackupRequest { full, ..BackupRequest::default() };
         let engine = self.engine.as_mut().unwrap();
         let done = engine.run(request, Arc::new(NoProgress)).await;
-        // Tests look at the agent's directory, and open it again.
+        // Wait for pending writes, because tests inspect and reopen the agent's directory.
         engine.kept().await;
         done
     }
@@ -130,7 +131,7 @@ impl Story {
     }
 }
 
-/// What a restore into a directory is asked for.
+/// Options for a restore into a directory.
 #[derive(Clone)]
 pub(crate) struct Options {
     pub(crate) to: PathBuf,
@@ -150,7 +151,7 @@ impl Options {
     }
 }
 
-/// What a restore did after which everything is equal.
+/// Result of a restore whose verification succeeded.
 #[derive(Debug)]
 pub(crate) struct Restored {
     pub(crate) totals: Totals,

@@ -1,4 +1,4 @@
-//! A source whose table in `agent.toml` says something else than at the last backup.
+//! Integration tests for sources whose configuration in `agent.toml` changed since the last backup.
 
 use std::time::Duration;
 
@@ -9,7 +9,7 @@ use tokio_util::sync::CancellationToken;
 use crate::story::Story;
 use crate::tree;
 
-/// Whether an agent that is started now makes a point by itself.
+/// Restarts the agent, and returns whether it would start a backup automatically.
 async fn owes_a_point(story: &mut Story) -> bool {
     story.start_agent();
     let engine = story.engine.as_mut().unwrap();
@@ -29,14 +29,14 @@ async fn a_source_whose_table_changed_is_owed_one_point() {
     story.backup().await;
     assert!(!owes_a_point(&mut story).await, "it was made");
 
-    // An agent before this one remembered nothing: an upgrade is no reason for a point.
+    // Older agents did not write this file, and an upgrade must not trigger a backup.
     std::fs::remove_file(story.path("state/tables.json")).unwrap();
     assert!(!owes_a_point(&mut story).await);
     story.backup().await;
     assert!(story.path("state/tables.json").exists(), "from now on it is known");
 }
 
-/// Runs an agent until something is so.
+/// Runs an agent until a condition holds.
 async fn run_until(story: &Story, config: &Config, what: &str, is_so: impl Fn(&Story) -> bool) {
     let stop = CancellationToken::new();
     let running = tokio::spawn(agent::run(config.clone(), story.env.clone(), stop.clone()));

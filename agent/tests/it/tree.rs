@@ -1,4 +1,4 @@
-//! Trees of files that hold everything a directory can, and the comparison of two of them.
+//! Helpers that create and compare directory trees with every supported kind of file.
 
 use std::collections::BTreeMap;
 use std::ffi::OsStr;
@@ -9,7 +9,8 @@ use std::os::unix::fs::{MetadataExt, PermissionsExt, symlink};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, UNIX_EPOCH};
 
-/// Everything at once: odd names, links of all kinds, holes, modes, times, attributes, secrets.
+/// Creates a tree with unusual names, symlinks, hard links, sparse files, modes, timestamps,
+/// extended attributes and secrets.
 pub(crate) fn rich(root: &Path) {
     fs::create_dir_all(root.join("conf/deep/er")).unwrap();
     fs::create_dir_all(root.join("secrets")).unwrap();
@@ -46,7 +47,7 @@ pub(crate) fn rich(root: &Path) {
     set_mtime(&root.join("big"), UNIX_EPOCH - Duration::from_secs(1000));
 }
 
-/// Bytes that do not compress, the same for the same seed.
+/// Returns deterministic, incompressible bytes.
 pub(crate) fn noise(len: usize, seed: u64) -> Vec<u8> {
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut bytes = Vec::with_capacity(len + 8);
@@ -76,7 +77,7 @@ fn set_mtime(path: &Path, time: std::time::SystemTime) {
     fs::File::open(path).unwrap().set_modified(time).unwrap();
 }
 
-/// One line per entry that says all that is compared.
+/// Returns one line per entry with all properties that are compared.
 pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
     let mut lines = BTreeMap::new();
     let mut links: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
@@ -104,7 +105,7 @@ pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
             }
         }
         attributes.sort();
-        // In the order of paths, so that both trees name the same leader.
+        // Record one path per inode.
         links.entry((meta.dev(), meta.ino())).or_insert_with(|| path.clone());
         let group = if meta.nlink() > 1 && meta.is_file() { meta.nlink() } else { 1 };
         lines.insert(
@@ -122,7 +123,7 @@ pub(crate) fn describe(root: &Path) -> BTreeMap<PathBuf, String> {
     lines
 }
 
-/// Fails with the first differences.
+/// Asserts that two trees are equal, and prints the first differences if they are not.
 pub(crate) fn assert_equal(left: &Path, right: &Path) {
     let (left, right) = (describe(left), describe(right));
     let mut wrong = Vec::new();

@@ -1,5 +1,5 @@
-//! A restore by somebody who is not root, of what only root could back up: files that not even
-//! their owner may read. The restore runs in a process of its own under another user.
+//! Tests a non-root restore of files that only root could back up, because even their owner cannot
+//! read them. The restore runs in a child process as another user.
 
 use std::os::unix::fs::{MetadataExt, PermissionsExt, chown};
 use std::os::unix::process::CommandExt;
@@ -19,17 +19,17 @@ use proto_types::Code;
 use crate::story::{Story, lines, options, plan, restore};
 use crate::tree;
 
-/// Tells the process under the other user where it works.
+/// Environment variable that passes the working directory to the child process.
 const PLACE: &str = "STRONGROOM_TEST_UNPRIVILEGED";
 const NOBODY: u32 = 65_534;
 const CLOSED: [&str; 5] = ["closed", "closed-too", "empty", "write-only", "secrets/key"];
-/// Directories that their owner may not list; the first one lets nobody through either.
+/// Directories with restricted modes. The owner cannot list or traverse the first one.
 const SHUT: [(&str, u32); 3] = [("dark", 0), ("drop", 0o300), ("listed", 0o600)];
 
 #[tokio::test(flavor = "multi_thread")]
 async fn files_that_nobody_may_read_are_compared_without_root() {
     if !rustix::process::geteuid().is_root() {
-        // Nobody else can read the files of mode 0000 that are backed up here, nor change user.
+        // Only root can back up files with mode 0000 and switch users.
         return;
     }
     let mut story = Story::begin().await;
@@ -64,7 +64,7 @@ async fn files_that_nobody_may_read_are_compared_without_root() {
     for path in [export, place.join("kek.key"), place.clone()] {
         chown(path, Some(NOBODY), Some(NOBODY)).unwrap();
     }
-    // The way there: a temporary directory is its maker's alone.
+    // Let the other user traverse the temporary directory, which is private by default.
     std::fs::set_permissions(story.temp.path(), std::fs::Permissions::from_mode(0o711)).unwrap();
     let done = Command::new(std::env::current_exe().unwrap())
         .args(["--exact", "unprivileged::restores_as_somebody_else"])
@@ -76,7 +76,7 @@ async fn files_that_nobody_may_read_are_compared_without_root() {
         .unwrap();
     let said = String::from_utf8_lossy(&done.stdout);
     assert!(done.status.success() && said.contains("1 passed"), "{said}");
-    // Root sees that they are right indeed.
+    // Verify the restored files as root.
     let within = SHUT.map(|(path, _)| format!("{path}/within"));
     for path in CLOSED.into_iter().chain(["open"]).chain(within.iter().map(String::as_str)) {
         let (from, to) = (source.join(path), place.join("to").join(path));
@@ -92,7 +92,7 @@ async fn files_that_nobody_may_read_are_compared_without_root() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn restores_as_somebody_else() {
-    // A part of the test above, which runs it as somebody else.
+    // This is the child process of the test above, which runs it as another user.
     let Some(place) = std::env::var_os(PLACE).map(PathBuf::from) else { return };
     assert_eq!(rustix::process::geteuid().as_raw(), NOBODY);
     let env = Env::system();
@@ -106,27 +106,28 @@ async fn restores_as_somebody_else() {
     assert!(!report.owners);
     assert_eq!(report.compared, point.manifest().totals.items);
 
-    // Again: what may not be read is neither called equal nor overwritten.
+    // On a second run, unreadable files are neither considered equal nor overwritten.
     let closed = |path: &Path| std::fs::File::open(path).is_err();
     assert!(CLOSED.iter().all(|path| closed(&to.join(path))));
     let overwrite = options(&to).on_conflict(Policy::Overwrite);
     let again = plan(&point, &overwrite).await;
     let conflicts = lines(&again).into_iter().filter(|line| line.action == Action::Conflict);
     let causes: Vec<_> = conflicts.map(|line| line.cause).collect();
-    // So is what is in a directory that lets nobody through.
+    // Files in directories that cannot be traversed are unreadable too.
     assert_eq!(causes, [Some("unreadable"); CLOSED.len() + 2]);
     let refused = restore(&point, &overwrite).await.unwrap_err();
     assert_eq!(refused.code(), Code::Conflict);
-    // Nothing of that kind is ever overwritten.
+    // Unreadable files are never overwritten, so the error does not suggest it.
     assert!(!refused.to_string().contains("overwrite"), "{refused}");
-    // All the rest comes back.
+    // Everything else is restored.
     std::fs::remove_file(to.join("open")).unwrap();
     std::fs::remove_file(to.join("drop/within")).unwrap();
     let skip = options(&to).on_conflict(Policy::Skip);
     let report = restore(&point, &skip).await.unwrap();
     assert_eq!(report.totals.create, 2);
     assert!(to.join("open").exists() && to.join("drop/within").exists());
-    // One that is readable all the same, and changed only in its mode: compared before it closes.
+    // A file that is readable now and differs only in its mode is compared before its mode is
+    // restored.
     std::fs::set_permissions(to.join("write-only"), std::fs::Permissions::from_mode(0o600))
         .unwrap();
     let part = overwrite.choosing(&["write-only"], &[]);

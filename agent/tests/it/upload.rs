@@ -1,3 +1,5 @@
+//! Integration tests for interrupted and rejected uploads and commits.
+
 use proto_types::Code;
 
 use crate::story::Story;
@@ -8,7 +10,8 @@ async fn upload_that_breaks_twice_goes_on_where_it_stopped() {
     let mut story = Story::begin().await;
     let source = story.source();
     tree::write(&source, "big", &tree::noise(8 << 20, 5));
-    // The largest bundle meets a break each time it begins; small ones may meet them as well.
+    // The largest bundle's upload breaks each time it starts. Small bundles may use up some of
+    // these faults.
     story.fleet.lock().faults.break_uploads = vec![3 << 20, 3 << 20, 3 << 20, 3 << 20];
     let point = story.backup().await;
     assert_eq!(point.sequence, 1);
@@ -42,7 +45,7 @@ async fn upload_moves_on_when_a_coordinator_dies() {
 #[tokio::test(flavor = "multi_thread")]
 async fn upload_refused_for_good_fails_clearly_and_the_next_backup_succeeds() {
     let mut story = Story::begin().await;
-    // Too large to come in the commit.
+    // Too large to be sent inline with the commit.
     tree::write(&story.source(), "a", &tree::noise(32 << 10, 1));
     story.fleet.lock().faults.refuse_uploads = vec![Code::PermissionDenied; 4];
     let error = story.try_backup(false).await.unwrap_err();
@@ -82,7 +85,7 @@ async fn invariant_e1_an_agent_does_not_take_its_epoch_back_after_an_error() {
     story.fleet.lock().faults.refuse_uploads = vec![Code::LeaseGone; 4];
     story.try_backup(false).await.unwrap_err();
     story.fleet.lock().faults.refuse_uploads.clear();
-    // Meanwhile another agent of the cluster became the active one.
+    // Another agent of the cluster becomes active in the meantime.
     {
         let mut state = story.fleet.lock();
         state.epoch += 1;

@@ -1,4 +1,4 @@
-//! The product's agents in this process: each backs up a directory with one file of 1 KiB.
+//! Runs real agents in the benchmark process. Each backs up a directory with one 1 KiB file.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -18,16 +18,16 @@ use super::rates::Writer;
 use crate::progress::say;
 use crate::strongroom::{Fleet, directory_source};
 
-/// Bytes of the one item.
+/// Size of the file in bytes.
 pub(super) const ITEM_BYTES: usize = 1024;
 
-/// Name of the cluster with this number.
+/// Returns the name of the cluster with this number.
 pub(super) fn name(number: usize) -> String {
     format!("cluster-{number}")
 }
 
-/// Makes clusters known, each with keys, certificate and config; asks the coordinators in another
-/// order each, so that they share the work.
+/// Registers clusters, and creates their keys, certificates and configuration. Each lists the
+/// coordinators in a rotated order to spread the load.
 pub(super) async fn enrol(fleet: &Fleet, numbers: std::ops::Range<usize>) -> Result<()> {
     say(&format!("enrolling {} clusters", numbers.len()));
     let operator = fleet.client(fleet.addresses())?;
@@ -63,14 +63,14 @@ pub(super) async fn enrol(fleet: &Fleet, numbers: std::ops::Range<usize>) -> Res
     Ok(())
 }
 
-/// What an agent has on its disk, and its connections.
+/// An agent's configuration, state directory and client.
 pub(super) struct Opened {
     pub(super) config: Config,
     pub(super) home: Home,
     pub(super) client: Arc<FleetClient>,
 }
 
-/// Opens what [`enrol`] made; asks this coordinator first, where one is named.
+/// Opens an agent created by [`enrol`]. If `first` is set, that coordinator is tried first.
 pub(super) fn open(fleet: &Fleet, number: usize, first: Option<&str>) -> Result<Opened> {
     let directory = fleet.agent_directory(&name(number));
     let mut config = Config::load(&directory.join("agent.toml"))?;
@@ -84,16 +84,16 @@ pub(super) fn open(fleet: &Fleet, number: usize, first: Option<&str>) -> Result<
     Ok(Opened { config, home, client })
 }
 
-/// One agent that makes one backup after the other.
+/// An agent that runs backups in a loop.
 pub(super) struct BackingUp {
     engine: Engine,
     file: PathBuf,
-    /// Whether the item is another one each time.
+    /// Whether the file changes before each backup.
     changes: bool,
 }
 
 impl BackingUp {
-    /// An agent with its session and its first point.
+    /// Starts an agent, opens its session and makes its first backup.
     pub(super) async fn start(fleet: &Fleet, number: usize, first: Option<&str>) -> Result<Self> {
         let Opened { config, home, client } = open(fleet, number, first)?;
         let file = fleet.agent_directory(&name(number)).join("source/item");
@@ -104,7 +104,7 @@ impl BackingUp {
         Ok(agent)
     }
 
-    /// From now on its item changes every time, or never.
+    /// Sets whether the file changes before each backup.
     pub(super) fn changing(mut self, changes: bool) -> Self {
         self.changes = changes;
         self

@@ -1,6 +1,8 @@
-//! Ten times as many points without ten minutes of commits: what agents would send, signed by their
-//! own keys, goes through the core's own `apply` in this process, and its own encoder writes what a
-//! leader would have sent to every node: a snapshot of Raft, and the closed segments of the audit log.
+//! Generates ten times as many backups without ten minutes of commits.
+//!
+//! Commands signed with the agents' keys run through the state machine's `apply` in this process.
+//! The production encoder then writes the files that a leader would send to each node: a Raft
+//! snapshot and the closed audit log segments.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -29,10 +31,10 @@ use super::{CROWD, saving};
 use crate::interrupt;
 use crate::strongroom::{Fleet, NODES};
 
-/// Further than the log can have come since the snapshot was saved.
+/// Index offset that exceeds any growth of the log since the snapshot was saved.
 const INDEXES_AHEAD: u64 = 100_000;
 
-/// Makes it so many points, evenly in all clusters. Stops the fleet and starts it again.
+/// Grows the state to `points` backups, spread evenly over all clusters. Restarts the coordinators.
 pub(super) fn grow(fleet: &mut Fleet, points: usize, directory: &Path) -> Result<()> {
     let Inspection { summary, mut state } = stopped(fleet, directory)?;
     let mut index = summary.meta.index + INDEXES_AHEAD;
@@ -40,7 +42,7 @@ pub(super) fn grow(fleet: &mut Fleet, points: usize, directory: &Path) -> Result
     plant(fleet, &state, &segments, &summary.meta, index)
 }
 
-/// Stops the fleet, and gives what its state was.
+/// Stops the coordinators and returns their state.
 pub(super) fn stopped(fleet: &mut Fleet, directory: &Path) -> Result<Inspection> {
     let file = directory.join("grown.snapshot");
     saving::save_to(fleet, &file)?;
@@ -50,7 +52,7 @@ pub(super) fn stopped(fleet: &mut Fleet, directory: &Path) -> Result<Inspection>
     Ok(found)
 }
 
-/// Starts the fleet with this state, as of an index beyond its log.
+/// Installs `state` at an index beyond the current log, and starts the coordinators.
 pub(super) fn plant(
     fleet: &mut Fleet,
     state: &State,
@@ -87,7 +89,8 @@ pub(super) fn plant(
     fleet.wait_whole()
 }
 
-/// Commits statements until there are so many points; the segments of the audit log that closed.
+/// Commits unchanged backups until there are `points` of them. Returns the audit log segments that
+/// were closed.
 fn state_points(
     fleet: &Fleet,
     state: &mut State,
@@ -105,7 +108,7 @@ fn state_points(
         let cluster = state.clusters().find(|cluster| cluster.name == name);
         let cluster: ClusterId = cluster.with_context(|| format!("cluster {name} not found"))?.id;
         while state.points(&cluster).count() < points / CROWD + 1 {
-            // Counting is slow: a thousand at a time.
+            // Counting is slow, so commit 1,000 between counts.
             for _ in 0..1000 {
                 let command = statement(state, id, cluster, &opened.home)?;
                 let request = Request {
@@ -134,7 +137,7 @@ fn state_points(
     Ok(segments)
 }
 
-/// The next point of a cluster, equal to the one before.
+/// Builds the command that commits a cluster's next unchanged backup.
 fn statement(
     state: &State,
     fleet: proto_types::FleetId,

@@ -1,5 +1,5 @@
-//! Points by the thousand: signed statements that nothing changed, committed through the API
-//! without an agent's own work around them.
+//! Generates backups in bulk by committing signed "unchanged" statements directly through the API,
+//! without running an agent.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -19,7 +19,7 @@ use super::agents::{self, Opened};
 use crate::interrupt;
 use crate::strongroom::Fleet;
 
-/// One cluster's way to say that nothing changed.
+/// Commits unchanged backups for one cluster.
 pub(super) struct Stating {
     home: Home,
     client: Arc<FleetClient>,
@@ -28,7 +28,7 @@ pub(super) struct Stating {
 }
 
 impl Stating {
-    /// Takes the session of an agent that has a point and does not run.
+    /// Takes over the session of a stopped agent that has at least one backup.
     pub(super) async fn start(fleet: &Fleet, number: usize, first: Option<&str>) -> Result<Self> {
         let Opened { home, client, .. } = agents::open(fleet, number, first)?;
         let request = v1::OpenAgentSessionRequest {
@@ -57,7 +57,7 @@ impl Stating {
         Ok(Self { home, client, statement, head })
     }
 
-    /// Commits one point.
+    /// Commits one backup.
     pub(super) async fn state(&mut self) -> Result<()> {
         self.statement.sequence = self.statement.sequence.next();
         self.statement.taken = SystemClock.now();
@@ -84,7 +84,8 @@ impl Stating {
         Ok(())
     }
 
-    /// Commits one after the other until `until`; the longest time between two acknowledgements.
+    /// Commits backups until `until` returns true. Returns the longest interval between two
+    /// acknowledgments.
     pub(super) async fn longest_gap(&mut self, until: &dyn Fn() -> bool) -> Result<Duration> {
         let mut longest = Duration::ZERO;
         let mut last = Instant::now();
@@ -100,7 +101,7 @@ impl Stating {
     }
 }
 
-/// Commits points of all clusters until there are so many in the fleet.
+/// Commits backups for all clusters until the fleet has `points` of them.
 pub(super) async fn load(fleet: &Fleet, points: usize) -> Result<()> {
     let share = (points / CROWD + 1) as u64;
     let mut tasks = JoinSet::new();

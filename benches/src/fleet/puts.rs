@@ -1,4 +1,5 @@
-//! etcd's side: durable puts over its gRPC, each client with a connection of its own, made as ours are.
+//! The etcd baseline: durable puts over gRPC. Each client has its own connection, configured like
+//! ours.
 
 use anyhow::{Context, Result};
 use bytes::Bytes;
@@ -12,7 +13,7 @@ use tonic_prost::ProstCodec;
 use super::rates::Writer;
 use crate::etcd::Cluster;
 
-/// `etcdserverpb.PutRequest`, as far as it is used.
+/// The fields of `etcdserverpb.PutRequest` that the benchmark uses.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutRequest {
     #[prost(bytes = "bytes", tag = "1")]
@@ -21,11 +22,11 @@ struct PutRequest {
     value: Bytes,
 }
 
-/// `etcdserverpb.PutResponse`; what is in it is skipped.
+/// `etcdserverpb.PutResponse`. Its fields are ignored.
 #[derive(Clone, PartialEq, prost::Message)]
 struct PutResponse {}
 
-/// One client that puts one value after the other, each under a new key.
+/// A client that puts values sequentially, each under a new key.
 pub(super) struct Putting {
     client: Grpc<Channel>,
     prefix: String,
@@ -34,7 +35,7 @@ pub(super) struct Putting {
 }
 
 impl Putting {
-    /// A client of one node, counting from 0.
+    /// Creates a client for the node at a zero-based index.
     pub(super) fn start(
         cluster: &Cluster,
         node: usize,

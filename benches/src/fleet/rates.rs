@@ -1,5 +1,5 @@
-//! How many commits a second, by one agent and by 64 at a time, beside etcd's puts of the same
-//! size with as many clients.
+//! Measures commits per second with 1 and 64 concurrent agents, compared with etcd puts of the same
+//! size from as many clients.
 
 use std::time::{Duration, Instant};
 
@@ -19,9 +19,9 @@ const RUNS: usize = 3;
 const WARM_UP: Duration = Duration::from_secs(1);
 const WINDOW: Duration = Duration::from_secs(4);
 
-/// Somebody who makes one durable write after the other.
+/// A client that makes sequential durable writes.
 pub(super) trait Writer: Send + 'static {
-    /// One write; returns when it is acknowledged.
+    /// Makes one write, and returns when it is acknowledged.
     fn write(&mut self) -> impl Future<Output = Result<()>> + Send;
 }
 
@@ -44,7 +44,7 @@ const NOTE: &str = "acknowledged backups of a directory with one 1 KiB item that
 const NOTE_UNCHANGED: &str = "the same with an unchanged item, so the backup is a signed \
                               statement; etcd: the same 1 KiB puts";
 
-/// Per number of agents: commits and unchanged points.
+/// The figures for changed and unchanged backups, by number of agents.
 const FIGURES: [(usize, Figure, Figure); 2] = [
     (
         1,
@@ -58,7 +58,7 @@ const FIGURES: [(usize, Figure, Figure); 2] = [
     ),
 ];
 
-/// Measures and reports.
+/// Runs the benchmark and reports the results.
 pub(super) async fn measure(
     fleet: &Fleet,
     peer: Option<&Cluster>,
@@ -103,7 +103,7 @@ pub(super) async fn measure(
     Ok(())
 }
 
-/// Has all of them write for a while; how many writes a second were acknowledged.
+/// Runs all writers for a fixed window, and returns the acknowledged writes per second.
 async fn rate<W: Writer>(writers: Vec<W>) -> Result<(f64, Vec<W>)> {
     rustix::fs::sync();
     let from = Instant::now() + WARM_UP;

@@ -1,4 +1,4 @@
-//! From the start of a node's process until it answers a linearizable read.
+//! Measures the time from the start of a node's process until it serves a linearizable read.
 
 use std::time::{Duration, Instant};
 
@@ -17,7 +17,7 @@ const LIMIT_S: f64 = 5.0;
 const ASK_EVERY: Duration = Duration::from_millis(10);
 const DEADLINE: Duration = Duration::from_secs(120);
 
-/// Measures and reports.
+/// Runs the benchmark and reports the result.
 pub(super) fn measure(
     runtime: &Runtime,
     fleet: &mut Fleet,
@@ -39,7 +39,7 @@ pub(super) fn measure(
     report.add(size.restart, &runs)
 }
 
-/// Asks, by a connection that is new each time, until there is an answer.
+/// Polls the node, with a new connection each time, until it responds.
 async fn answers(fleet: &Fleet, node: usize, began: Instant) -> Result<()> {
     let address = fleet.addresses().swap_remove(node);
     loop {

@@ -1,5 +1,5 @@
-//! The first policy of a large fleet: how long until its points and their files are gone, and what an agent
-//! that commits meanwhile notices of it.
+//! Benchmarks the first retention policy of a large fleet: how long it takes to prune the backups
+//! and delete their files, and the effect on an agent that commits concurrently.
 
 mod history;
 mod year;
@@ -21,7 +21,7 @@ use crate::strongroom::{Fleet, NODES, json};
 use crate::{interrupt, process};
 pub(super) use year::measure as measure_year;
 
-/// Entries after which every coordinator has a snapshot of its state.
+/// Number of log entries after which every coordinator has taken a snapshot.
 const FIRST_SNAPSHOT: usize = 11_000;
 const BEFORE: Duration = Duration::from_secs(10);
 const DEADLINE: Duration = Duration::from_secs(1800);
@@ -33,7 +33,7 @@ const fn figure(name: &'static str, unit: &'static str, peer_name: &'static str)
     Figure { name, unit, better: Better::Less, target: None, peer_name, how: "", note }
 }
 
-/// Measures and reports.
+/// Runs the benchmark and reports the results.
 pub(super) fn measure(
     runtime: &Runtime,
     fleet: &mut Fleet,
@@ -111,7 +111,7 @@ fn bundle_path(data: &Path, id: &BundleId) -> std::path::PathBuf {
     data.join("bundles").join(&name[..2]).join(&name[2..4]).join(&name)
 }
 
-/// Commits a second, and the longest that one took.
+/// Commits until `is_over` returns true. Returns the commits per second and the longest commit.
 async fn commit_until(
     agent: &mut BackingUp,
     is_over: impl Fn() -> bool,
@@ -126,14 +126,14 @@ async fn commit_until(
     Ok((f64::from(commits) / began.elapsed().as_secs_f64(), longest))
 }
 
-/// How long until the last of the points is gone, and the last of their files.
+/// Returns the time until the last backup is pruned, and until the last file is deleted.
 fn wait_until_gone(
     fleet: &Fleet,
     made: &history::Made,
     began: Instant,
 ) -> Result<(Duration, Duration)> {
     let rest = Duration::from_secs(1);
-    // The leader takes the clusters in the order of their ids.
+    // The leader prunes clusters in the order of their IDs.
     let last = made.state.clusters().last().context("no clusters")?;
     process::until("pruning", DEADLINE, || {
         process::pause(rest)?;

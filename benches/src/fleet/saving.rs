@@ -1,5 +1,5 @@
-//! `snapshot save` of many points beside `etcdctl snapshot save` of as many bytes, and whether
-//! writers notice that a snapshot is taken.
+//! Benchmarks `snapshot save` with many backups against `etcdctl snapshot save` with the same
+//! amount of data, and measures the effect of a snapshot on writers.
 
 use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -23,10 +23,10 @@ use crate::progress::say;
 use crate::strongroom::{Fleet, json};
 
 const RUNS: usize = 5;
-/// What apply may pause for a snapshot.
+/// Maximum time for which a snapshot may pause `apply`.
 const PAUSE_LIMIT_MS: f64 = 20.0;
-/// The histogram of how long a batch of log entries took to be applied, and its bounds, in
-/// seconds, with the same in milliseconds.
+/// Histogram of the time to apply a batch of log entries, and its bucket bounds in seconds and
+/// milliseconds.
 const APPLY: &str = "strongroom_raft_apply_seconds";
 const BOUNDS: [(&str, f64); 9] = [
     ("0.0005", 0.5),
@@ -40,7 +40,7 @@ const BOUNDS: [(&str, f64); 9] = [
     ("0.25", 250.0),
 ];
 
-/// How many points, and what the figures are called.
+/// A benchmark size: the number of backups and the figures to report for it.
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Size {
     pub(super) points: usize,
@@ -94,10 +94,10 @@ const RESTART: Figure = Figure {
            serves a linearizable read",
 };
 
-/// 100,000 points.
+/// The standard size of 100,000 backups.
 pub(super) const ONCE: Size =
     Size { points: POINTS, save: SAVE, pause: PAUSE, gap: GAP, restart: RESTART };
-/// Ten times as many; without targets.
+/// Ten times the standard size, without targets.
 pub(super) const TENFOLD: Size = Size {
     points: POINTS * 10,
     save: Figure { name: "tenfold_snapshot_save", target: None, ..SAVE },
@@ -106,7 +106,7 @@ pub(super) const TENFOLD: Size = Size {
     restart: Figure { name: "tenfold_node_restart", target: None, ..RESTART },
 };
 
-/// Measures and reports.
+/// Runs the benchmark and reports the results.
 pub(super) fn measure(
     runtime: &Runtime,
     fleet: &mut Fleet,
@@ -123,7 +123,7 @@ pub(super) fn measure(
         size.points
     ));
     let content_bytes = state_bytes + audit_bytes;
-    // With nothing else in it.
+    // Use a new, empty etcd cluster.
     let place = directory.join(format!("etcd-{}", size.points));
     let mut peer = etcd.map(|etcd| etcd.start(&place)).transpose()?;
     if let Some(peer) = &mut peer {
@@ -169,26 +169,26 @@ pub(super) fn measure(
     report.add(size.gap, &gaps)
 }
 
-/// Per bound, how many batches took longer.
+/// Returns, for each bucket bound, the number of batches that took longer.
 fn slower(fleet: &Fleet, at: usize) -> Result<Vec<u64>> {
     BOUNDS.iter().map(|(bound, _)| fleet.seen_above(at, APPLY, bound)).collect()
 }
 
-/// Our verb, and the file it left removed.
+/// Runs `snapshot save` and deletes the output file.
 fn save(fleet: &Fleet, out: &Path) -> Result<Finished> {
     let finished = save_to(fleet, out)?;
     std::fs::remove_file(out)?;
     Ok(finished)
 }
 
-/// Our verb.
+/// Runs `snapshot save`.
 pub(super) fn save_to(fleet: &Fleet, out: &Path) -> Result<Finished> {
     let mut command = fleet.operator();
     command.args(["--output", "json", "snapshot", "save"]).arg(out);
     process::run(&mut command)
 }
 
-/// Of the state, and of the closed part of the audit log.
+/// Returns the sizes of the state and of the closed audit log segments.
 fn saved_bytes(finished: &Finished) -> Result<(u64, u64)> {
     let saved = json(finished)?;
     let number = |name: &str| {
@@ -198,8 +198,7 @@ fn saved_bytes(finished: &Finished) -> Result<(u64, u64)> {
     Ok((number("state_bytes")?, number("audit_bytes")?))
 }
 
-/// The longest time, in milliseconds, that the writer waits while `work` goes on, and how long
-/// that took.
+/// Returns the writer's longest wait in milliseconds while `work` runs, and the duration of `work`.
 fn gap<T>(
     runtime: &Runtime,
     writer: &mut Stating,
@@ -220,7 +219,7 @@ fn gap<T>(
     })
 }
 
-/// As many keys as there are points, their values together as long as what is saved of ours.
+/// Fills etcd with one key per backup, with a total size equal to our snapshot's data.
 async fn fill(peer: &Cluster, keys: usize, total: u64) -> Result<()> {
     let each = usize::try_from(total)? / keys;
     let share = keys / CROWD + 1;

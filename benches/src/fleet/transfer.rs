@@ -1,4 +1,4 @@
-//! A planned transfer of leadership under writes: how long a writer waits at most.
+//! Measures a writer's longest wait during a planned leadership transfer.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
@@ -15,7 +15,7 @@ use crate::progress::say;
 use crate::strongroom::{Fleet, NODES};
 
 const RUNS: usize = 15;
-/// The writer writes so long before and after.
+/// How long the writer runs before and after the transfer.
 const AROUND: Duration = Duration::from_millis(400);
 const DEADLINE: Duration = Duration::from_secs(20);
 
@@ -32,7 +32,7 @@ const FIGURE: Figure = Figure {
 };
 const LIMIT_MS: f64 = 50.0;
 
-/// Measures and reports.
+/// Runs the benchmark and reports the result.
 pub(super) fn measure(runtime: &Runtime, fleet: &mut Fleet, report: &mut Report) -> Result<()> {
     let mut runs = Runs { ours: Vec::new(), peer: vec![LIMIT_MS] };
     for run in 0..RUNS {
@@ -84,7 +84,7 @@ async fn transfer(fleet: &Fleet, to: u64) -> Result<()> {
                 .await;
         match moved {
             Ok(_) => return Ok(()),
-            // It lags a little behind, having been the leader of the run before.
+            // The target may lag slightly behind after the previous run.
             Err(error) if error.code() == Code::Unavailable && started.elapsed() < DEADLINE => {}
             Err(error) => return Err(error).context("leadership transfer failed"),
         }

@@ -1,5 +1,5 @@
-//! The objects of the measurements, and what is done with them without strongroom: the barest client
-//! that can do the same.
+//! The Kubernetes objects for the benchmarks, and a minimal client that lists and applies them as a
+//! baseline.
 
 use std::ops::Range;
 use std::path::Path;
@@ -16,17 +16,17 @@ use crate::data::small_text;
 use crate::process;
 
 const NAMESPACE: &str = "load";
-/// As many as strongroom sends at once.
+/// Request concurrency, equal to strongroom's.
 const AT_ONCE: usize = 128;
-/// The page that client libraries choose.
+/// Default page size of client libraries.
 const PAGE: u32 = 500;
 
-/// The objects of one server.
+/// The benchmark objects on one API server.
 pub(super) struct Load<'a> {
     server: &'a Server,
 }
 
-/// Secrets and ConfigMaps, in turn.
+/// Alternates between ConfigMaps and Secrets.
 fn kind(number: usize) -> (&'static str, &'static str) {
     if number.is_multiple_of(2) { ("ConfigMap", "configmaps") } else { ("Secret", "secrets") }
 }
@@ -35,7 +35,7 @@ fn collection(plural: &str) -> String {
     format!("/api/v1/namespaces/{NAMESPACE}/{plural}")
 }
 
-/// An object of 1 to 4 KiB, always the same.
+/// Returns a deterministic object of 1 to 4 KiB.
 fn object(number: usize) -> Value {
     let (kind, _) = kind(number);
     let text = small_text(number, 0);
@@ -60,7 +60,7 @@ impl<'a> Load<'a> {
         self.apply(numbers).map(drop)
     }
 
-    /// Server-side applies, as many at once as strongroom sends.
+    /// Creates objects with server-side apply, at the same concurrency as strongroom.
     pub(super) fn apply(&self, numbers: Range<usize>) -> Result<Duration> {
         let client = self.server.client();
         let objects: Vec<(usize, Value)> = numbers.map(|number| (number, object(number))).collect();
@@ -82,7 +82,7 @@ impl<'a> Load<'a> {
         Ok(begun.elapsed())
     }
 
-    /// Reads all objects page by page, and counts them.
+    /// Lists all objects page by page, checks their count, and returns the elapsed time.
     pub(super) fn list(&self, expected: usize) -> Result<Duration> {
         let begun = Instant::now();
         let count = self.server.runtime().block_on(async {
@@ -106,12 +106,12 @@ impl<'a> Load<'a> {
         Ok(took)
     }
 
-    /// Says whether all are there.
+    /// Fails unless exactly `expected` objects exist.
     pub(super) fn require(&self, expected: usize) -> Result<()> {
         self.list(expected).map(drop)
     }
 
-    /// Takes all away.
+    /// Deletes all objects.
     pub(super) fn remove(&self) -> Result<()> {
         for plural in ["configmaps", "secrets"] {
             let request = http::Request::delete(collection(plural)).body(Vec::new())?;
@@ -120,7 +120,7 @@ impl<'a> Load<'a> {
         self.require(0)
     }
 
-    /// The same by kubectl, from one file.
+    /// Applies the objects from one file with `kubectl`.
     pub(super) fn kubectl_apply(
         &self,
         directory: &Path,

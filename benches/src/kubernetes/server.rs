@@ -1,4 +1,5 @@
-//! A kube-apiserver over an etcd of its own, found as those of the tests are.
+//! Runs a kube-apiserver with its own etcd. The binaries are located in the same way as for the
+//! tests.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -16,7 +17,7 @@ use crate::progress::say;
 
 const READY_DEADLINE: Duration = Duration::from_secs(90);
 
-/// Where the program of this name is.
+/// Returns the path of a binary, building it if necessary.
 pub(super) fn peer(name: &str) -> Result<PathBuf> {
     say(&format!("locating {name}; building it the first time takes a few minutes"));
     let find = concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/peers/find");
@@ -25,14 +26,14 @@ pub(super) fn peer(name: &str) -> Result<PathBuf> {
     Ok(PathBuf::from(text.trim()))
 }
 
-/// The command that runs it until its standard input ends.
+/// Returns a command that runs the binary until its standard input is closed.
 fn command(name: &str) -> Result<Command> {
     let mut command = Command::new(concat!(env!("CARGO_MANIFEST_DIR"), "/../tests/peers/run"));
     command.arg(peer(name)?);
     Ok(command)
 }
 
-/// A running cluster, without nodes or controllers.
+/// A running Kubernetes control plane without nodes or controllers.
 pub(super) struct Server {
     kubeconfig: PathBuf,
     runtime: Runtime,
@@ -42,7 +43,7 @@ pub(super) struct Server {
 }
 
 impl Server {
-    /// Starts one with its files in `directory`.
+    /// Starts the API server and etcd with their files in `directory`.
     pub(super) fn start(directory: &Path) -> Result<Self> {
         std::fs::create_dir_all(directory)?;
         let [port, client_port, peer_port] = ports::free()?;
@@ -94,7 +95,7 @@ impl Server {
         Ok(Self { kubeconfig, runtime, client, _server: server, _etcd: etcd })
     }
 
-    /// An admin's kubeconfig.
+    /// Returns the path of an admin kubeconfig.
     pub(super) fn kubeconfig(&self) -> &Path {
         &self.kubeconfig
     }
@@ -103,13 +104,13 @@ impl Server {
         &self.runtime
     }
 
-    /// The client of the product's own library, in this process.
+    /// Returns an in-process kube-rs client, the library that strongroom uses.
     pub(super) const fn client(&self) -> &kube::Client {
         &self.client
     }
 
-    /// How many lists the server has answered, but for its own: of leases, and every three minutes of
-    /// services, whose addresses it checks.
+    /// Returns the number of list requests served, excluding the server's own lists of leases and
+    /// of services, whose addresses it checks every three minutes.
     pub(super) fn lists(&self) -> Result<u64> {
         let metrics = http::Request::get("/metrics").body(Vec::new())?;
         let text = self.runtime.block_on(self.client.request_text(metrics))?;

@@ -1,5 +1,5 @@
-//! The sealed key of a fleet's root: it opens with its recovery key, for its fleet and its
-//! certificate, and in no other way.
+//! Tests that the encrypted root CA key decrypts only with its own recovery key, fleet and
+//! certificate.
 
 use std::fs;
 use std::io::Write;
@@ -45,7 +45,7 @@ fn authority_opens_with_its_recovery_key_for_its_fleet_and_root_only() {
     let other = RecoverySecret::generate(&Counting::new(10));
     let refused = open_authority(&sealed, FLEET, CERTIFICATE, &other).unwrap_err();
     assert_eq!(refused.code(), Code::WrongKey);
-    // Two seals of one key share nothing.
+    // Encrypting the same key twice gives different ciphertexts.
     let public = recovery.public();
     let again = seal_authority(KEY, FLEET, CERTIFICATE, &public, &Counting::new(11)).unwrap();
     assert_ne!(sealed[96..], again[96..]);
@@ -65,7 +65,7 @@ fn authority_every_flipped_bit_and_every_cut_is_noticed() {
     let longer = [&sealed[..], &[0]].concat();
     let refused = open_authority(&longer, FLEET, CERTIFICATE, &recovery).unwrap_err();
     assert_eq!(refused, AuthorityError::Damaged);
-    // Names moved into another file's place, with everything outside the seal consistent.
+    // Substitute another certificate's hash, keeping the unencrypted fields consistent.
     let mut moved = sealed;
     moved[32..64].copy_from_slice(&Sha256::digest(b"another"));
     let refused = open_authority(&moved, FLEET, b"another", &recovery).unwrap_err();

@@ -1,4 +1,4 @@
-//! Invariant B3 at the reader: no file is accepted that was cut, changed or put together anew.
+//! Tests invariant B3 for readers: truncated, modified and reassembled files are rejected.
 
 use std::io::Read;
 
@@ -9,7 +9,7 @@ use proto_types::{BundleFormat, BundleId, Code};
 
 use crate::world::{CLUSTER, FLEET, World, config_of, forge, header_of, records_of};
 
-/// Gives a few bytes at a time, as a network does.
+/// A reader that returns a few bytes at a time, like a network stream.
 struct Trickle<'a>(&'a [u8], usize);
 
 impl Read for Trickle<'_> {
@@ -37,7 +37,7 @@ fn invariant_b3_every_truncation_is_noticed() {
     }
 }
 
-/// As from one block of a disk to the next, of a file with many records.
+/// Truncates a file with many records at every disk block and record boundary.
 #[test]
 fn invariant_b3_a_file_cut_at_any_block_or_record_is_noticed() {
     let world = World::new(1);
@@ -62,7 +62,8 @@ fn invariant_b3_every_flipped_bit_is_noticed() {
         let body = usize::try_from(header_of(file).body_bytes).unwrap();
         let mut bad = file.to_vec();
         for at in 0..file.len() {
-            // Every bit of lead, header, signature and end; one bit of each byte of the records.
+            // Flip every bit of the lead, header, signature and end marker, and one bit in each
+            // record byte.
             let bits = if at < 16 || at >= body { 0..8 } else { at % 8..at % 8 + 1 };
             for bit in bits {
                 bad[at] ^= 1 << bit;
@@ -71,7 +72,7 @@ fn invariant_b3_every_flipped_bit_is_noticed() {
                     let Err(error) = outcome else {
                         panic!("{name}: byte {at} bit {bit} was not noticed");
                     };
-                    // Damage is called damage, and not somebody else's bundle.
+                    // Damage must not be reported as another cluster's bundle or as a rollback.
                     let code = error.code();
                     assert!(code != Code::WrongCluster && code != Code::Rollback, "{at}: {error}");
                 }
@@ -109,7 +110,7 @@ fn invariant_b3_other_bytes_than_asked_for_are_noticed() {
     verify_bytes(&world.full_file, &expect).unwrap();
 }
 
-/// A body that is signed, but whose records do not tile it: made by a broken writer.
+/// A faulty writer could sign a body that its records do not cover exactly.
 #[test]
 fn records_must_tile_the_body() {
     let world = World::new(1);
@@ -158,7 +159,7 @@ fn invariant_b3_every_flipped_bit_of_a_single_blob_is_noticed() {
     assert!(opener.open(&[record, &[0]].concat(), &refs[0]).is_err());
 }
 
-/// What does not verify does not open either, whichever door is used.
+/// A file that fails verification cannot be decrypted through any entry point.
 #[test]
 fn damaged_files_do_not_open() {
     let world = World::new(1);

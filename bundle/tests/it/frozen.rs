@@ -1,5 +1,5 @@
-//! Frozen files of format version 1, which every later version must open. They are never written
-//! again: a change of the format gets a new version, a new directory, and this test stays.
+//! Compatibility fixtures for format version 1, which every later release must decrypt. Never
+//! regenerate them: a format change gets a new version and a new directory, and this test stays.
 
 use std::fs;
 use std::io::Write;
@@ -15,7 +15,7 @@ use sha2::{Digest, Sha256};
 
 use crate::world::{CLUSTER, CONFIG_MAP, FLEET, STORE_SECRET, TINY, TOKEN, UNSEAL_KEY, World};
 
-/// Name and SHA-256 of each file, as `docs/formats.md` lists them too.
+/// Name and SHA-256 of each fixture, also listed in `docs/formats.md`.
 const FILES: [(&str, &str); 9] = [
     ("config.bundle", "d728e876375b4b5b7c601eac0f6804fc32772e8e40e7a70a50dac526181e37e0"),
     ("key.bundle", "27de246d17d270b4c95402db7f27db7677c1166b0099e68d06c2a0b91fe92c3a"),
@@ -132,7 +132,7 @@ fn frozen_v1_files_open() {
     assert_eq!(second.proofs[1].state, ProofState::Failed("truncated".into()));
 }
 
-/// How the files were made: a file that is missing is written, one that exists never again.
+/// Documents how the fixtures were generated. Writes a missing file, but never overwrites one.
 #[test]
 fn frozen_v1_files_are_never_written_again() {
     let world = World::new(1);

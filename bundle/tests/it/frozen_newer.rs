@@ -1,5 +1,5 @@
-//! Frozen config bundles of the newer format versions, sealed under the keys of `fixtures/v1`. Never
-//! written again, as those of version 1.
+//! Config bundle fixtures for the newer format versions, encrypted with the keys in `fixtures/v1`.
+//! Like those of version 1, they are never regenerated.
 
 use std::fs;
 use std::io::Write;
@@ -13,7 +13,7 @@ use crate::world::{CLUSTER, CONFIG_MAP, Counting, FLEET, World, identity};
 
 pub(crate) struct Frozen {
     pub(crate) format: BundleFormat,
-    /// Below `fixtures`.
+    /// Path relative to `fixtures`.
     name: &'static str,
     sha256: &'static str,
 }
@@ -36,7 +36,8 @@ impl Frozen {
         PathBuf::from(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures").join(self.name)
     }
 
-    /// What is in it, in this order: as secrets, but for the last, which is compressed.
+    /// Returns the fixture's plaintexts in order. The last one is compressed, and the others are
+    /// encoded as secrets.
     pub(crate) fn plaintexts(&self) -> Vec<Vec<u8>> {
         let mut plaintexts = vec![vec![b's'; 300], vec![b't'; 5000]];
         if self.format == BundleFormat::V3 {
@@ -86,7 +87,7 @@ fn frozen_newer_files_are_untouched_and_open() {
     }
 }
 
-/// How the files were made: one is written if it is missing, and never again.
+/// Documents how the fixtures were generated. Writes a missing file, but never overwrites one.
 #[test]
 fn frozen_newer_files_are_never_written_again() {
     for frozen in &FILES {
@@ -100,7 +101,8 @@ fn frozen_newer_files_are_never_written_again() {
     }
 }
 
-/// Both places say the version; one that was changed is found before the signature is looked at.
+/// Both the lead and the header have the version. A mismatch is detected before the signature is
+/// checked.
 #[test]
 fn a_lead_of_another_version_than_the_header_is_refused() {
     for frozen in &FILES {

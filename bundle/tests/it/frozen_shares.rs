@@ -1,5 +1,5 @@
-//! Frozen shares of the recovery key that `frozen` opens everything with, and the `recovery.pub`
-//! that knows of them: every later version must read them. They are never written again.
+//! Fixtures with the shares of the recovery key for the version 1 fixtures, and the matching
+//! `recovery.pub`. Every later release must read them. They are never regenerated.
 
 use std::fs;
 use std::io::Write;
@@ -14,7 +14,7 @@ use sha2::{Digest, Sha256};
 use crate::stranger_share::Plain;
 use crate::world::{CLUSTER, Counting, FLEET, World};
 
-/// Name and SHA-256 of each file, as `docs/formats.md` lists them too.
+/// Name and SHA-256 of each fixture, also listed in `docs/formats.md`.
 const FILES: [(&str, &str); 6] = [
     ("share-1-of-5.txt", "07dd97aea069f84e72c7b97f50c9f46557eef01c85aacf10924bd782cc0d8136"),
     ("share-2-of-5.txt", "832770fa38d8d9ab96bdea035458c18b7d66393d154c22cefd45581613393174"),
@@ -66,7 +66,8 @@ fn frozen_shares_rebuild_the_key_that_opens_the_frozen_bundles() {
     }
 }
 
-/// `stranger_share` has nothing of the product: what it reads is what the document says.
+/// The independent share parser uses no strongroom code, so it checks the shares against the format
+/// documentation.
 #[test]
 fn frozen_shares_say_to_a_stranger_what_they_say_to_the_product() {
     for (share, index) in shares().iter().zip(1..) {
@@ -77,7 +78,7 @@ fn frozen_shares_say_to_a_stranger_what_they_say_to_the_product() {
     }
 }
 
-/// How the files were made: one that is missing is written, one that exists never again.
+/// Documents how the fixtures were generated. Writes a missing file, but never overwrites one.
 #[test]
 fn frozen_shares_are_never_written_again() {
     let recovery = World::new(1).recovery;

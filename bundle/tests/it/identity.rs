@@ -1,5 +1,6 @@
-//! Invariants K2 and K3: nothing sealed for one cluster, point, key or place passes for another,
-//! whoever signs the header; and what cannot be known of origin and freshness is said.
+//! Tests invariants K2 and K3. Data encrypted for one cluster, backup, key or position is never
+//! accepted for another, regardless of who signs the header. Unverified origin and freshness are
+//! reported.
 
 use bundle::{
     BlobOpener, Expect, Freshness, OpenError, Origin, check_freshness, open_key_bundle,
@@ -24,7 +25,7 @@ fn expectations_are_compared_one_by_one() {
     assert_eq!(code(Expect { fleet: Some(FleetId::ZERO), ..good }), Code::WrongCluster);
     assert_eq!(code(Expect { cluster: Some(ClusterId::ZERO), ..good }), Code::WrongCluster);
     assert_eq!(code(good.of_kind(BundleKind::Key)), Code::Damaged);
-    // An older point offered as a newer one, and the other way round.
+    // An older backup is offered as a newer one, and then the reverse.
     assert_eq!(code(good.at(Sequence::new(2))), Code::Rollback);
     let newer = verify_bytes(&world.delta_file, &good).unwrap_err();
     assert_eq!(newer.code(), Code::Damaged);
@@ -73,7 +74,7 @@ fn invariant_k3_an_older_head_is_found_out() {
     assert_eq!(error.code(), Code::Rollback);
 }
 
-/// A blob does not open as one of another fleet or cluster, or under another id or DEK.
+/// A blob cannot be decrypted for another fleet or cluster, or under another ID or DEK.
 #[test]
 fn invariant_k2_a_blob_is_bound_to_its_cluster_id_and_dek() {
     let world = World::new(1);
@@ -102,7 +103,7 @@ fn invariant_k2_a_blob_is_bound_to_its_cluster_id_and_dek() {
     assert!(matches!(outcome, Err(OpenError::UnknownDek(dek)) if dek == refs[0].dek));
 }
 
-/// Whoever can sign cannot move a manifest to another identity: each field is associated data.
+/// Re-signing cannot move a manifest to another identity, because each field is associated data.
 #[test]
 fn invariant_k2_a_manifest_is_bound_to_every_field_of_its_identity() {
     let world = World::new(1);
@@ -149,7 +150,7 @@ fn invariant_k2_a_key_bundle_is_bound_to_every_field_of_its_identity() {
         let outcome = open_key_bundle(&forged, &world.content_key, &Expect::anything());
         assert!(matches!(outcome, Err(OpenError::Sealed { index: 0, .. })), "{name}");
     }
-    // A header that promises other DEKs than are inside (invariant B4).
+    // The header lists different DEKs than the keyring has (invariant B4).
     let forged = forge_header(&world.key, |header| _ = header.dek_ids.pop());
     let outcome = open_key_bundle(&forged, &world.content_key, &Expect::anything());
     assert!(matches!(outcome, Err(OpenError::Contents { .. })));
@@ -175,7 +176,7 @@ fn invariant_k2_wraps_are_bound_to_every_field_of_their_identity() {
         let outcome = open_wraps_with_recovery(&forged, &world.recovery, &expect);
         assert!(matches!(outcome, Err(OpenError::Sealed { index: 1, .. })), "{name}");
     }
-    // Header and wraps say the same twice; where they differ, somebody meddled.
+    // The header and the wraps both hold these values, so a mismatch means tampering.
     let changes: [(u32, Change); 3] = [
         (0, |header| header.kek_generation = Generation::new(9)),
         (1, |header| header.recovery_key = KeyFingerprint::from_bytes([7; 32])),
@@ -192,7 +193,7 @@ fn invariant_k2_wraps_are_bound_to_every_field_of_their_identity() {
     }
 }
 
-/// Every byte of a wrap counts, even when all else is signed anew.
+/// Every byte of a wrap is authenticated, even if the file is re-signed.
 #[test]
 fn invariant_k2_every_flipped_bit_of_a_wrap_is_noticed() {
     let world = World::new(1);
@@ -209,15 +210,15 @@ fn invariant_k2_every_flipped_bit_of_a_wrap_is_noticed() {
                 } else {
                     open_wraps_with_recovery(&forged, &world.recovery, &expect)
                 };
-                // X25519 ignores the topmost bit of a point: the one bit that HPKE's key
-                // schedule, which takes in the encapsulated key's bytes, must notice.
+                // X25519 ignores the top bit of a point. HPKE's key schedule must detect that flip,
+                // because it includes the encapsulated key's bytes.
                 assert!(opened.is_err(), "wrap {which}, byte {at}, bit {bit}");
             }
         }
     }
 }
 
-/// No record of a manifest or key bundle can be left out, moved, doubled or replaced.
+/// Records of a manifest or key bundle cannot be dropped, reordered, duplicated or replaced.
 #[test]
 fn invariant_k2_records_are_bound_to_their_place_and_number() {
     let world = World::new(1);
@@ -277,7 +278,7 @@ fn a_manifest_of_another_cluster_is_refused_by_name() {
         "the bundle belongs to cluster 22222222222222222222222222222222, not to \
          33333333333333333333333333333333"
     );
-    // Paths are plaintext and stand in no error.
+    // Paths are plaintext and never appear in errors.
     let mut manifest = world.full.clone();
     manifest.items.push(item("a secret name", bundle::ItemKind::File, vec![]));
     let error = manifest.check().unwrap_err();

@@ -1,4 +1,5 @@
-//! Key bundles and wraps: the two ways in, the wrong keys, and the check before a commit (B4).
+//! Tests for key bundles and wrapped keys: decryption with the KEK and the recovery key, wrong
+//! keys, and the check before a commit (B4).
 
 use std::collections::BTreeSet;
 
@@ -76,10 +77,10 @@ fn wrong_keys_are_told_from_damage() {
     let fingerprint = |world: &World| world.recovery.public().fingerprint();
     assert!(matches!(error, OpenError::WrongRecoveryKey { expected, found }
         if expected == fingerprint(&world) && found == fingerprint(&other)));
-    // Another point's content key.
+    // Use another backup's content key.
     let outcome = open_key_bundle(&world.key, &other.content_key, &world.expect());
     assert!(matches!(outcome, Err(OpenError::Sealed { index: 0, .. })));
-    // Another cluster's keyring.
+    // Use another cluster's keyring.
     let outcome = open_manifest(&world.full_file, &other.keyring, &world.expect());
     assert_eq!(outcome.unwrap_err().code(), Code::KeyBundleIncomplete);
 }
@@ -158,7 +159,7 @@ fn invariant_b4_wraps_of_another_key_bundle_are_refused() {
     assert!(matches!(error, OpenError::Sealed { .. }));
 }
 
-/// A new KEK: only the wraps are made anew, the key bundle stays, byte by byte.
+/// Rotating the KEK rewrites only the wrapped keys. The key bundle stays byte for byte the same.
 #[test]
 fn rewrapping_moves_no_data() {
     let mut world = World::new(1);

@@ -1,4 +1,5 @@
-//! Key files: every way they can be missing, short, damaged or mistaken; fingerprints; keyrings.
+//! Tests for key files (missing, truncated, damaged or of the wrong kind), fingerprints and
+//! keyrings.
 
 use std::collections::BTreeSet;
 
@@ -10,7 +11,7 @@ use proto_types::{BundleId, Code, Epoch, Generation, LogTime, PointStatement, Se
 
 use crate::world::{CLUSTER, Counting, DAY_MILLIS, FLEET};
 
-/// Reads a text as one kind of key and writes it again.
+/// Parses a text as one kind of key and formats it again.
 type Reread = fn(&str) -> Result<String, KeyFileError>;
 
 fn kinds() -> [(&'static str, String, Reread); 4] {
@@ -61,7 +62,8 @@ fn key_files_missing_short_damaged_and_mistaken_differ() {
         assert_eq!(code("# only comments\n\n"), Code::KeyMissing, "{name}");
         assert_eq!(code("hunter2"), Code::Damaged, "{name}");
         assert_eq!(code(&"a".repeat(100_000)), Code::Damaged, "{name}");
-        // Cut anywhere: missing while only comments are left, then short. Never another key.
+        // A truncated file is "missing" while only comments remain, and "too short" after that. It
+        // never parses as another key.
         let end = text.trim_end().len();
         for len in 0..end {
             let code = code(&text[..len]);
@@ -70,7 +72,7 @@ fn key_files_missing_short_damaged_and_mistaken_differ() {
             let expected = if key_begun { Code::KeyTooShort } else { Code::KeyMissing };
             assert_eq!(code, expected, "{name} cut to {len}");
         }
-        // Any character changed: noticed, unless it means the same (case, comments).
+        // A changed character is detected, unless the key is unaffected (case or comments).
         for at in 0..end {
             for new in ['0', '1', 'f', 'x', ' '] {
                 let mut bad = text.clone().into_bytes();
@@ -183,7 +185,7 @@ fn keyring_counts_kek_generations() {
     assert_eq!(keyring.kek_generation(), Generation::new(2));
     assert_eq!(keyring.generation_of(&kek), Some(Generation::new(1)));
     assert_eq!(keyring.generation_of(&next), Some(Generation::new(2)));
-    // Somebody put the first one back: it is current again, once.
+    // Reinstating the first KEK makes it current again, with one new generation.
     assert_eq!(keyring.add_kek(&kek), Generation::new(3));
     assert_eq!(keyring.generation_of(&kek), Some(Generation::new(3)));
     assert_eq!(keyring.add_kek(&kek), Generation::new(3));

@@ -1,5 +1,5 @@
-//! The primitives under the sealed format against published vectors: a library that changes what it
-//! computes is noticed here, by name, before any of our frozen files says so.
+//! Known-answer tests for the cryptographic primitives, using published vectors. If a library
+//! changes its output, these tests identify the primitive, which the format fixtures cannot.
 
 use aes_gcm::aead::{Aead, KeyInit, Payload};
 use aes_gcm::{Aes256Gcm, Nonce};
@@ -57,7 +57,7 @@ fn hmac_sha256_gives_the_answer_of_rfc_4231() {
     assert_eq!(mac.finalize().into_bytes()[..], hex(expected));
 }
 
-/// The specification of GCM that NIST published, test case 16: AES-256 with associated data.
+/// Test case 16 of the GCM specification published by NIST: AES-256 with associated data.
 #[test]
 fn aes_256_gcm_gives_the_answer_of_the_nist_specification() {
     let key = hex(&"feffe9928665731c6d6a8f9467308308".repeat(2));
@@ -81,8 +81,8 @@ fn aes_256_gcm_gives_the_answer_of_the_nist_specification() {
     assert!(cipher.decrypt(&nonce, Payload { msg: &damaged, aad: &aad }).is_err());
 }
 
-/// RFC 9180, appendix A.1.1: base mode, our KEM and KDF. The RFC prints no vector with AES-256-GCM,
-/// whose own answer is above; what differs is only the length of the key.
+/// RFC 9180, appendix A.1.1: base mode with our KEM and KDF. The RFC has no vector for AES-256-GCM,
+/// which is tested above. Only the key length differs.
 #[test]
 fn hpke_x25519_hkdf_sha256_gives_the_answers_of_rfc_9180() {
     type Private = <X25519HkdfSha256 as Kem>::PrivateKey;

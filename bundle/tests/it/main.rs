@@ -1,5 +1,5 @@
-//! Tests of the sealed format through its public door: round trips, damage, mistaken identity,
-//! frozen bytes, and a reader written from `docs/formats.md` alone.
+//! Integration tests for the bundle format's public API: round trips, damage, mismatched identity,
+//! compatibility fixtures, and an independent reader written only from `docs/formats.md`.
 
 mod authority;
 mod damage;

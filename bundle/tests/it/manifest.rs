@@ -1,4 +1,4 @@
-//! Manifests: round trips, validity, deltas and differences.
+//! Tests for manifests: round trips, validation, deltas and diffs.
 
 use bundle::{
     FileTime, Form, Item, ItemKey, ItemKind, Location, Manifest, ManifestError, OpenError, Piece,
@@ -9,7 +9,7 @@ use proto_types::{BundleId, BundleKind, Code, DekId, Sequence};
 
 use crate::world::{Counting, World, header_of, identity, item};
 
-/// A manifest whose stream is between three and four MiB; `tint` makes it another one.
+/// Returns a manifest that serializes to between 3 and 4 MiB. `tint` varies its content.
 pub(crate) fn large(world: &World, tint: u8) -> Manifest {
     let items: Vec<_> = (0..3300_u32)
         .map(|n| {
@@ -63,7 +63,7 @@ fn manifest_over_one_record_round_trips() {
     assert_eq!(header_of(&file).blob_count, 4);
     let opened = open_manifest(&file, &world.keyring, &world.expect()).unwrap();
     assert_eq!(opened.manifest, manifest);
-    // An item longer than a record: a file of 64 GiB.
+    // An item that is larger than one record: a 64 GiB file.
     let pieces = vec![Piece::Hole { len: 1 << 20 }; 1 << 16];
     let mut one = manifest;
     one.items =
@@ -95,7 +95,7 @@ fn manifest_tells_what_its_point_needs() {
     assert_eq!(world.full.totals, Totals { items: 8, files: 6, bytes: (1 << 40) + 503 });
 }
 
-/// Invariant K1: neither names nor contents are to be seen in any file.
+/// Invariant K1: no names or contents appear in plaintext in any file.
 #[test]
 fn invariant_k1_nothing_plain_is_in_the_files() {
     let world = World::new(1);
@@ -219,7 +219,7 @@ fn deltas_merge_only_with_their_base() {
     assert!(matches!(outcome, Err(ManifestError::WrongForm { .. })));
     let outcome = delta(world.full_id, &change, &world.second);
     assert!(matches!(outcome, Err(ManifestError::WrongForm { .. })));
-    // Not what the sealer had: an item less in the base, and one that was never there.
+    // Mismatched inputs: a base that lacks an item, and a delta that removes an unknown item.
     let mut less = world.full.clone();
     less.items.remove(0);
     assert_eq!(merge(world.full_id, less, change.clone()), Err(ManifestError::Totals));
@@ -243,7 +243,7 @@ fn a_delta_says_when_only_a_place_changed() {
     *offset += 1000;
     let change = delta(world.full_id, &world.full, &moved).unwrap();
     assert_eq!(change.items, [moved.items[1].clone()]);
-    // But nobody calls that a difference.
+    // A diff ignores the move.
     assert_eq!(diff(&world.full.items, &moved.items), bundle::Diff::default());
 }
 

@@ -1,4 +1,4 @@
-//! Config bundles: round trips, positions, nonces, limits, sealing on several threads.
+//! Tests for config bundles: round trips, offsets, nonces, limits, and multithreaded encryption.
 
 use std::collections::BTreeSet;
 use std::io::Cursor;
@@ -26,9 +26,9 @@ fn config_round_trips_by_reference() {
     assert_eq!(sealed.header.header().dek_ids, [world.keyring.current_dek()]);
     assert_eq!(refs[0].offset, 16);
     assert_eq!(refs[1].offset, 16 + refs[0].record_len());
-    // Raw, one byte: encoding byte, the byte, the tag.
+    // One raw byte takes the encoding byte, the byte itself, and the tag.
     assert_eq!((refs[2].plain_len, refs[2].sealed_len), (1, 18));
-    // 161 bytes of text compress.
+    // The 161 bytes of text are compressed.
     assert!(refs[0].sealed_len < 110, "{}", refs[0].sealed_len);
     let mut opener = BlobOpener::new(&world.keyring, FLEET, CLUSTER);
     for (plain, blob) in plaintexts.iter().zip(&refs) {
@@ -50,7 +50,7 @@ fn config_of_nothing_is_a_bundle_too() {
     assert!(sealed.header.header().dek_ids.is_empty());
 }
 
-/// Around the length at which the first bytes of a file leave the window kept for the trailer.
+/// Tests file lengths around the size of the window that is buffered for the trailer.
 #[test]
 fn config_of_any_length_verifies() {
     let world = World::new(1);
@@ -151,7 +151,7 @@ fn threads_seal_and_one_appends() {
     }
 }
 
-/// Records of several bundles and DEKs move into one, byte by byte.
+/// Records can move to a new bundle unchanged, even if it uses another DEK.
 #[test]
 fn repacking_seals_nothing_anew() {
     let mut world = World::new(1);
@@ -187,7 +187,7 @@ fn repacking_seals_nothing_anew() {
     }
 }
 
-/// Invariant K2: no nonce comes twice, not even for equal plaintexts, and not between files.
+/// Invariant K2: no nonce is reused, even for equal plaintexts or across files.
 #[test]
 fn invariant_k2_no_nonce_comes_twice() {
     let world = World::new(1);
@@ -202,14 +202,14 @@ fn invariant_k2_no_nonce_comes_twice() {
             nonces.insert(record[4..16].to_vec());
         }
     }
-    // The KEK wrap's: after length, tag, suite, generation and commitment.
+    // The KEK wrap's nonce follows the length, tag, suite, generation and commitment.
     count += 1;
     nonces.insert(records_of(&world.wraps)[0][44..56].to_vec());
     assert_eq!(count, 300 + 3 + 3 + 1 + 1 + 1);
     assert_eq!(nonces.len(), count);
 }
 
-/// Invariant K2: even with the same nonce, two blobs are never under the same key.
+/// Invariant K2: two different blobs never share a key, even if their nonces are equal.
 #[test]
 fn invariant_k2_each_blob_has_a_key_of_its_own() {
     struct Stuck;

@@ -1,5 +1,5 @@
-//! Shares of the recovery key: any threshold of them rebuild it, fewer leave it open, and every way
-//! in which they can be wrong says which one and how.
+//! Tests for recovery key shares: any threshold of shares reconstructs the key, fewer reveal
+//! nothing about it, and errors identify the invalid share and the cause.
 
 use bundle::{
     AttestError, CombineError, RecoveryPublicFile, RecoverySecret, RecoveryShare, ShareDigests,
@@ -28,7 +28,7 @@ fn combine(shares: &[&RecoveryShare]) -> Result<RecoverySecret, CombineError> {
     RecoverySecret::from_shares(shares)
 }
 
-/// The error of putting these together.
+/// Returns the error from combining `shares`.
 fn refused(shares: &[&RecoveryShare]) -> CombineError {
     combine(shares).err().unwrap()
 }
@@ -52,15 +52,15 @@ proptest! {
         let rebuilt = combine(&chosen).unwrap();
         prop_assert_eq!(rebuilt.public(), secret(seed).public());
         prop_assert_eq!(rebuilt.to_text(), secret(seed).to_text());
-        // One fewer than the threshold never does.
+        // One share below the threshold always fails.
         let few = usize::from(threshold) - 1;
         let found = refused(&chosen[..few]);
         let set = *all[0].set();
         prop_assert_eq!(found, CombineError::TooFew { set, found: few });
     }
 
-    /// For shares fewer than the threshold, and any key whatever, there is a share that makes them
-    /// rebuild that key: so they do not tell which key it is.
+    /// For any key and any set of shares below the threshold, some additional share reconstructs
+    /// that key. The set therefore does not reveal the key.
     #[test]
     fn fewer_than_the_threshold_fit_every_key(
         seed: u64,
@@ -74,7 +74,7 @@ proptest! {
         let unknown = all.last().unwrap().index();
         let last = completing(&known, unknown, &other);
 
-        // The library agrees: with that share they are shares of the other key.
+        // `vsss_rs` reconstructs the other key from the completed set.
         let raw: Vec<Vec<u8>> = known
             .iter()
             .map(|share| (share.index, share.value))
@@ -82,7 +82,7 @@ proptest! {
             .map(|(index, value)| [&[index][..], &value].concat())
             .collect();
         prop_assert_eq!(Gf256::combine_bytes(&raw).unwrap(), other);
-        // And so does the product, where the shares name the other key.
+        // So does strongroom, if the shares carry the other key's fingerprint prefix.
         let key = Plain::seed_key(&other);
         let texts: Vec<String> = known
             .iter()
@@ -113,8 +113,8 @@ proptest! {
     }
 }
 
-/// The value of share `index` with which `known` rebuild `seed`. At 0 the polynomial through all of
-/// them is the sum of each value times a weight of the indices; solved for the last value.
+/// Returns the value of share `index` that makes `known` reconstruct `seed`. Solves the Lagrange
+/// interpolation at 0 (a weighted sum of the share values) for the last value.
 fn completing(known: &[Plain], index: u8, seed: &[u8; 32]) -> [u8; 32] {
     let indices: Vec<Gf256> = known.iter().map(|s| s.index).chain([index]).map(Gf256).collect();
     let weight = |at: usize| {
@@ -157,7 +157,7 @@ fn shares_made_by_another_implementation_rebuild_its_keys() {
             })
             .map(|text| read(&text))
             .collect();
-        // Every choice that leaves one out.
+        // Try every subset that omits one share.
         for left_out in 0..shares.len() {
             let chosen: Vec<_> = shares
                 .iter()
@@ -222,7 +222,7 @@ fn share_texts_that_are_wrong_say_where() {
             text.chars().enumerate().map(|(i, c)| if i == at { wrong } else { c }).collect();
         assert_eq!(error(&bad), ShareError::Character { group }, "{wrong} at {at}");
     }
-    // One character misread: every place is named.
+    // A single wrong character is located at every position.
     for at in 8..text.len() {
         let mut bad = text.clone().into_bytes();
         bad[at] = if bad[at] == b'q' { b'9' } else { b'q' };
@@ -230,7 +230,7 @@ fn share_texts_that_are_wrong_say_where() {
         let group = (at - 8) / 6 + 1;
         assert_eq!(error(&bad), ShareError::OneCharacter { group }, "at {at}");
     }
-    // Two neighbours swapped.
+    // Swap two adjacent characters.
     for at in 8..text.len() - 1 {
         let mut bad = text.clone().into_bytes();
         bad.swap(at, at + 1);
@@ -272,7 +272,7 @@ fn keys_are_not_split_into_impossible_shares() {
 #[test]
 fn shares_that_do_not_go_together_say_which() {
     let (one, other) = (split(1, 3, 5), split(2, 3, 5));
-    // The same key, split again: another set.
+    // Splitting the same key again yields a different set.
     let again = secret(1).split(3, 5, &Counting::new(9)).unwrap();
     let set = *one[0].set();
     assert_eq!(refused(&[]), CombineError::None);
@@ -295,7 +295,7 @@ fn shares_that_do_not_go_together_say_which() {
         refused(&[&one[1], &one[0], &copy]),
         CombineError::Twice { at: 2, before: 0, index: 2, set }
     );
-    // The checksums of these are right: somebody made them so.
+    // Forged shares with valid checksums.
     let mut forged = Plain::read(&one[1].to_text());
     forged.value[31] ^= 1;
     let forged = read(&forged.text());
@@ -305,12 +305,12 @@ fn shares_that_do_not_go_together_say_which() {
     );
     let found = refused(&[&one[0], &forged, &one[2]]);
     assert!(matches!(found, CombineError::OtherKey { set: of, .. } if of == set), "{found}");
-    // More than needed, and only one of them wrong: it is found out.
+    // With more shares than the threshold, a single wrong share is identified.
     assert_eq!(
         refused(&[&one[0], &one[4], &forged, &one[2]]),
         CombineError::OddOne { at: 2, index: 2, set }
     );
-    // Of two wrong ones none is.
+    // With two wrong shares, neither is identified.
     let mut second = Plain::read(&one[3].to_text());
     second.value[0] ^= 1;
     let found = refused(&[&one[0], &one[4], &forged, &read(&second.text())]);
@@ -387,7 +387,7 @@ fn one_share_is_attested_alone() {
     let found = digests.attest(&read(&forged.text())).unwrap_err();
     assert_eq!(found, AttestError::OtherShare { index: 2, set });
     assert_eq!(found.code(), Code::Damaged);
-    // Only a whole set in order has digests.
+    // Digests require the full set, in order.
     assert!(ShareDigests::of(&[]).is_none());
     assert!(ShareDigests::of(&one[..4]).is_none());
     assert!(ShareDigests::of(&one[1..]).is_none());
@@ -404,7 +404,7 @@ fn recovery_pub_of_version_2_says_which_shares_there_are() {
         assert!(text.contains("\nstrongroom-recovery-public-v2\n"), "{text}");
         assert!(text.contains(&format!("# {total} shares, set {}, any", shares[0].set().id())));
         assert_eq!(RecoveryPublicFile::from_text(&text).unwrap(), file);
-        // Who needs only the public halves reads them from either version.
+        // The public keys can be read from either file version.
         assert_eq!(bundle::RecoveryPublic::from_text(&text).unwrap(), public);
         for share in &shares {
             assert!(!text.contains(&hex::encode(Plain::read(&share.to_text()).value)));

@@ -1,6 +1,6 @@
-//! A reader written from `docs/formats.md` alone, with general-purpose crates and nothing of this
-//! package: what the document leaves out, or says wrongly, fails here. It opens the frozen files
-//! from the recovery key (and once from the KEK) down to the items' bytes.
+//! An independent bundle reader, written only from `docs/formats.md` with general-purpose crates,
+//! so that omissions and errors in the specification fail these tests. It decrypts the frozen
+//! fixtures down to item content, starting from the recovery key (and once from the KEK).
 
 use std::fs;
 use std::path::Path;
@@ -17,7 +17,7 @@ use sha2::{Digest, Sha256};
 use crate::frozen::directory;
 use crate::frozen_newer::FILES;
 
-/// A cursor over bytes, little-endian.
+/// A little-endian byte cursor.
 struct Cursor<'a>(&'a [u8]);
 
 impl<'a> Cursor<'a> {
@@ -42,7 +42,7 @@ impl<'a> Cursor<'a> {
     }
 }
 
-/// A protobuf message as (field number, varint or bytes).
+/// The value of a protobuf field.
 #[derive(Debug, Clone, PartialEq)]
 enum Value {
     Number(u64),
@@ -104,7 +104,7 @@ struct File {
     records: Vec<Vec<u8>>,
 }
 
-/// Reads and verifies a file as the section "The file" says.
+/// Reads and verifies a bundle file as specified in `docs/formats.md`.
 fn open(name: &str) -> File {
     open_version(1, &directory().join(name))
 }
@@ -175,7 +175,7 @@ fn open_version(version: u64, path: &Path) -> File {
     }
 }
 
-/// Length-prefixed fields.
+/// Concatenates `fields`, each with a length prefix.
 fn list(fields: &[&[u8]]) -> Vec<u8> {
     let field = |field: &&[u8]| [&(field.len() as u32).to_le_bytes()[..], field].concat();
     fields.iter().flat_map(field).collect()
@@ -192,7 +192,7 @@ fn gcm(key: &[u8; 32], nonce: &[u8], msg: &[u8], aad: &[u8]) -> Vec<u8> {
     cipher.decrypt(nonce.try_into().unwrap(), Payload { msg, aad }).unwrap()
 }
 
-/// A sealed record down to its plaintext.
+/// Decrypts and decodes a record.
 fn unseal(key: &[u8; 32], aad: &[u8], record: &[u8]) -> Vec<u8> {
     let encoded = gcm(key, &record[4..16], &record[16..], aad);
     match encoded[0] {
@@ -222,7 +222,7 @@ fn unpack(packed: &[u8]) -> Vec<u8> {
     plain
 }
 
-/// The value of a line of a key file.
+/// Verifies the checksum of key file `name` and returns the value of its `part` line.
 fn value(name: &str, part: &str) -> [u8; 32] {
     let text = fs::read_to_string(directory().join(name)).unwrap();
     let lines: Vec<_> = text.lines().filter(|line| !line.starts_with('#')).collect();
@@ -378,7 +378,7 @@ fn a_reader_written_from_the_document_opens_the_frozen_files_of_newer_versions()
     }
 }
 
-/// The messages of a manifest: head, items, removed keys.
+/// Returns a manifest's messages: the head, the items and the removed keys.
 fn manifest(file: &File, keys: &Keys) -> Vec<Message> {
     assert_eq!((file.kind, file.dek_ids.len()), (3, 1));
     let dek_id = &file.dek_ids[0];
@@ -414,7 +414,7 @@ fn manifest(file: &File, keys: &Keys) -> Vec<Message> {
     messages
 }
 
-/// An item's content, holes as their length in text.
+/// Returns an item's content, with each hole rendered as its length in text.
 fn content(item: &Message, head: &Message, config: &File, keys: &Keys) -> Vec<u8> {
     let mut content = Vec::new();
     for piece in item.all(13).iter().map(|piece| Message::parse(piece)) {
@@ -487,7 +487,7 @@ fn a_reader_written_from_the_document_opens_the_frozen_files() {
     assert_eq!(found, expected);
     let map = &full[2];
     assert_eq!((map.number(4), map.number(5), map.number(6)), (0o640, 1000, 100));
-    // sint64 in zigzag form: 1,790,000,000 and -3 seconds.
+    // Zigzag-encoded `sint64` values: 1,790,000,000 and -3 seconds.
     assert_eq!((map.number(7), map.number(8)), (3_580_000_000, 5));
     assert_eq!((full[7].number(7), full[7].number(8)), (5, 999_999_999));
     assert_eq!(full[7].bytes(9), b"etc/nowhere\xff");

@@ -1,5 +1,5 @@
-//! A share as a stranger reads and writes it: from `docs/formats.md`, with nothing of the product.
-//! Bech32m is BIP 350's reference algorithm.
+//! An independent share encoder and decoder, written only from `docs/formats.md`. Bech32m follows
+//! the reference algorithm in BIP 350.
 
 use bundle::RecoverySecret;
 use sha2::{Digest, Sha256};
@@ -17,7 +17,7 @@ pub(crate) struct Plain {
     pub(crate) value: [u8; 32],
 }
 
-/// A recovery key of a known seed.
+/// A recovery key derived from a known seed.
 pub(crate) struct SeedKey {
     pub(crate) secret: RecoverySecret,
     pub(crate) prefix: [u8; 4],
@@ -88,7 +88,7 @@ fn polymod(values: &[u8]) -> u32 {
     })
 }
 
-/// Bits in groups of `from` as groups of `to`, nothing left over.
+/// Regroups `from`-bit values into `to`-bit values. Panics if bits are left over.
 fn regroup(values: &[u8], from: u32, to: u32) -> Vec<u8> {
     let (mut bits, mut count, mut out) = (0_u32, 0, Vec::new());
     for value in values {

@@ -1,4 +1,5 @@
-//! A small cluster with everything in it, sealed under a random generator that only counts.
+//! Test fixture: the keys and bundles of a small cluster, encrypted with a deterministic random
+//! generator.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 
@@ -15,7 +16,7 @@ use proto_types::{
 };
 use sha2::{Digest, Sha256};
 
-/// SHA-256 of a seed and a counter: the same bytes every time, none twice.
+/// A deterministic, non-repeating random generator: the SHA-256 of a seed and a counter.
 pub(crate) struct Counting {
     seed: u64,
     next: AtomicU64,
@@ -60,7 +61,7 @@ pub(crate) fn identity(sequence: u64) -> Identity {
     }
 }
 
-/// Everything of a cluster with two points: the second a delta on the first.
+/// The keys and bundles of a cluster with two backups. The second is a delta on the first.
 pub(crate) struct World {
     pub(crate) random: Counting,
     pub(crate) kek: Kek,
@@ -202,7 +203,7 @@ impl World {
         Expect::of(FLEET, CLUSTER).signed_by(self.signing.public())
     }
 
-    /// One file of each kind.
+    /// Returns one file of each kind.
     pub(crate) fn files(&self) -> [(&'static str, &[u8]); 5] {
         [
             ("config", &self.config),
@@ -235,12 +236,11 @@ pub(crate) fn in_key(id: BlobId, secret: &[u8]) -> Piece {
     Piece::Blob { id, plain_len, location: Location::Key }
 }
 
-/// The header of a file.
 pub(crate) fn header_of(file: &[u8]) -> ClearHeader {
     SignedHeader::from_tail(file, file.len() as u64).unwrap().header().clone()
 }
 
-/// The records of a file's body, found by their lengths.
+/// Splits a file's body into its length-prefixed records.
 pub(crate) fn records_of(file: &[u8]) -> Vec<Vec<u8>> {
     let header = header_of(file);
     let nonce = if header.kind == proto_types::BundleKind::Wraps { 0 } else { 12 };
@@ -255,8 +255,8 @@ pub(crate) fn records_of(file: &[u8]) -> Vec<Vec<u8>> {
     records
 }
 
-/// What a coordinator or thief without the cluster's keys can do: put records and header together
-/// anew and sign that with a key of its own.
+/// Reassembles the records and header and signs them with a foreign key, as a coordinator or an
+/// attacker without the cluster's keys could.
 pub(crate) fn forge(
     records: &[Vec<u8>],
     change: impl FnOnce(&mut ClearHeader),
@@ -276,12 +276,12 @@ pub(crate) fn forge(
     file
 }
 
-/// As [`forge`], with the file's own records.
+/// Like [`forge`], but keeps the file's records.
 pub(crate) fn forge_header(of: &[u8], change: impl FnOnce(&mut ClearHeader)) -> Vec<u8> {
     forge(&records_of(of), change, of)
 }
 
-/// A config bundle of these plaintexts.
+/// Builds a config bundle from `plaintexts`.
 pub(crate) fn config_of(
     keyring: &Keyring,
     random: &dyn Random,

@@ -1,5 +1,5 @@
-//! Clusters and points for completion. All coordinators are asked at once and once only, the first answer counts,
-//! and nothing is written. Where none comes in time there is nothing to offer.
+//! Completion of cluster names and backup IDs. Queries all coordinators concurrently, without
+//! retries, and uses the first response. It writes nothing, and returns no candidates on a timeout.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use proto_types::LogTime;
 use crate::operator::Operator;
 use crate::{names, when};
 
-/// The fleet of an operator's directory.
+/// Completes names from the fleet that an operator directory is configured for.
 #[derive(Clone)]
 pub(super) struct Fleet {
     pub(super) directory: PathBuf,
 }
 
 impl Fleet {
-    /// The clusters that begin as typed.
+    /// Returns the cluster names that start with `typed`.
     pub(super) fn clusters(&self, typed: &str) -> Vec<CompletionCandidate> {
         self.ask(typed, async |client| {
             let clusters = names::clusters(client).await?.into_iter();
@@ -30,8 +30,9 @@ impl Fleet {
         })
     }
 
-    /// The points that begin as typed, newest first; while that leaves several clusters, the newest of each. With
-    /// `--cluster` they are of that one, and a number is enough.
+    /// Returns the backup IDs that start with `typed`, newest first. If several clusters match,
+    /// returns the latest backup of each. With `--cluster`, only that cluster is used and a
+    /// sequence number is enough.
     pub(super) fn points(&self, typed: &str, cluster: Option<&str>) -> Vec<CompletionCandidate> {
         let is_number = cluster.is_some() && typed.parse::<u64>().is_ok();
         let whole = typed.split_once('@').map(|(name, _)| name).or(cluster);
@@ -62,7 +63,7 @@ impl Fleet {
         question: impl AsyncFn(&FleetClient) -> Result<Vec<CompletionCandidate>, ApiError>,
     ) -> Vec<CompletionCandidate> {
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
-        // No name begins as an option does.
+        // Names never start with a hyphen.
         let (Ok(runtime), false) = (runtime, typed.starts_with('-')) else { return Vec::new() };
         proto::tls::install_crypto_provider();
         let answer = runtime.block_on(async {
@@ -79,7 +80,7 @@ impl Fleet {
             let (answer, _) = tokio::time::timeout(names::PATIENCE, first).await.ok()?.ok()?;
             Some(answer)
         });
-        // A name that is still being resolved keeps nobody.
+        // Do not wait for pending DNS lookups.
         runtime.shutdown_background();
         let mut found = answer.unwrap_or_default();
         found.retain(|found| found.get_value().to_string_lossy().starts_with(typed));

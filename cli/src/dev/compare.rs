@@ -1,7 +1,8 @@
-//! Compares directory trees byte for byte: kinds, contents, modes, link targets, modification
-//! times, hard links, extended attributes of the user namespace, and owners where this process may
-//! set them. Written apart from the agent on purpose: it must not share its mistakes. Holes of
-//! sparse files count as the zeros they read as; sockets, pipes and devices are not compared.
+//! Compares directory trees byte for byte: file types, contents, modes, link targets, modification
+//! times, hard links, `user.*` extended attributes, and owners if this process can set them.
+//!
+//! This is deliberately independent of the agent's code, so that it does not share its bugs. Holes
+//! in sparse files compare as zeros. Sockets, pipes and devices are skipped.
 
 use std::collections::BTreeMap;
 use std::fs::{File, Metadata};
@@ -14,7 +15,7 @@ use proto_types::Sha256;
 
 use crate::error::{CliError, Result};
 
-/// A tree as it was when it was read, by paths relative to its root; the root is the empty path.
+/// A snapshot of a directory tree, keyed by relative path. The root is the empty path.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Tree {
     entries: BTreeMap<Vec<u8>, Entry>,
@@ -34,7 +35,7 @@ struct Entry {
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Kind {
     Directory,
-    /// Size, SHA-256, and the first path of its hard links if it has several in the tree.
+    /// Size, SHA-256 and, if the file has several hard links in the tree, the path of the first.
     File {
         size: u64,
         digest: [u8; 32],
@@ -45,20 +46,17 @@ enum Kind {
     },
 }
 
-/// One way in which two trees differ.
+/// A difference between two trees.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Difference {
-    /// Path relative to the root, as text.
+    /// Path relative to the root.
     pub path: String,
-    /// What differs.
+    /// Description of the difference.
     pub what: String,
 }
 
 impl Tree {
-    /// Reads a tree whole.
-    ///
-    /// # Errors
-    /// When something in it cannot be read.
+    /// Reads the entire tree under `root`.
     pub fn read(root: &Path) -> Result<Self> {
         let mut reader = Reader { root, links: BTreeMap::new(), tree: Self::empty() };
         reader.read_all()?;
@@ -69,31 +67,31 @@ impl Tree {
         Self { entries: BTreeMap::new(), skipped: 0, bytes: 0 }
     }
 
-    /// How many files, directories and links it has, its root included.
+    /// Returns the number of files, directories and symlinks, including the root.
     #[must_use]
     pub fn len(&self) -> u64 {
         self.entries.len() as u64
     }
 
-    /// Whether it has nothing but its root.
+    /// Returns `true` if the tree contains only its root.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.len() <= 1
     }
 
-    /// Bytes in its files.
+    /// Returns the total size of all files, in bytes.
     #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Sockets, pipes and devices, which are no part of a backup.
+    /// Returns the number of sockets, pipes and devices, which backups skip.
     #[must_use]
     pub const fn skipped(&self) -> u64 {
         self.skipped
     }
 
-    /// The path of the smallest regular file, the first one of several.
+    /// Returns the path of the smallest regular file. Ties go to the first path.
     #[must_use]
     pub fn smallest_file(&self) -> Option<PathBuf> {
         let sizes = self.entries.iter().filter_map(|(path, entry)| match &entry.kind {
@@ -104,7 +102,7 @@ impl Tree {
         Some(PathBuf::from(std::ffi::OsString::from_vec(path.clone())))
     }
 
-    /// All ways in which `other` differs from this, which is what it should be.
+    /// Returns all differences of `other` from this tree, which is the expected state.
     #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<Difference> {
         let mut found = Vec::new();
@@ -122,7 +120,7 @@ impl Tree {
         found
     }
 
-    /// The ways in which one path differs.
+    /// Returns the differences at `path` only.
     #[must_use]
     pub fn differences_at(&self, other: &Self, path: &Path) -> Vec<Difference> {
         let bytes = path.as_os_str().as_bytes();
@@ -168,7 +166,7 @@ impl Entry {
             }
             (Kind::Directory, Kind::Directory) => {}
             (expected, found_kind) => {
-                // Of another kind, nothing else can be compared.
+                // Entries of different types cannot be compared further.
                 return vec![format!("is a {}, not a {}", found_kind.name(), expected.name())];
             }
         }
@@ -206,7 +204,7 @@ impl Kind {
 
 struct Reader<'a> {
     root: &'a Path,
-    /// Device and inode of files with several names, with the first of these in the tree.
+    /// Maps the device and inode of each hard-linked file to its first path in the tree.
     links: BTreeMap<(u64, u64), Vec<u8>>,
     tree: Tree,
 }
@@ -230,7 +228,7 @@ impl Reader<'_> {
                 paths.push(relative.into_os_string().into_vec());
             }
         }
-        // In order, so that the first name of a hard link is the same in every tree.
+        // Sort, so that the first path of a hard link is the same in every tree.
         paths.sort();
         for path in paths {
             self.read_one(path)?;
@@ -243,7 +241,7 @@ impl Reader<'_> {
         }
         for entry in self.tree.entries.values_mut() {
             if let Kind::File { link_of, .. } = &mut entry.kind {
-                // Other names outside the tree are no part of it.
+                // Ignore hard links outside the tree.
                 let alone = link_of.as_ref().is_some_and(|first| names.get(first) == Some(&1));
                 if alone {
                     *link_of = None;
@@ -261,7 +259,7 @@ impl Reader<'_> {
         };
         let look = |error| CliError::io("stat", &path, &error);
         let metadata = if relative.is_empty() {
-            // The root may be reached through a link; what is in it counts.
+            // Follow the root if it is a symlink.
             std::fs::metadata(&path).map_err(look)?
         } else {
             path.symlink_metadata().map_err(look)?
@@ -285,7 +283,7 @@ impl Reader<'_> {
         };
         let attributes = if metadata.is_symlink() { BTreeMap::new() } else { attributes(&path) };
         let entry = Entry {
-            // A symbolic link has no mode of its own.
+            // Symlinks have no meaningful mode.
             mode: if metadata.is_symlink() { 0 } else { metadata.mode() & 0o7777 },
             kind,
             modified: (metadata.mtime(), metadata.mtime_nsec()),
@@ -317,9 +315,9 @@ fn digest(path: &Path) -> std::io::Result<[u8; 32]> {
     }
 }
 
-/// Attributes of the user namespace; the others are the system's business.
+/// Returns the `user.*` extended attributes. Other namespaces are managed by the system.
 fn attributes(path: &Path) -> BTreeMap<Vec<u8>, Vec<u8>> {
-    // A file system without them has none.
+    // The file system may not support extended attributes.
     let Ok(names) = xattr::list(path) else { return BTreeMap::new() };
     names
         .filter(|name| name.as_bytes().starts_with(b"user."))

@@ -6,7 +6,7 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 
 use super::*;
 
-/// A small tree with one of each kind.
+/// Creates a small tree with one entry of each type.
 fn make(root: &Path) {
     fs::create_dir(root).unwrap();
     fs::create_dir(root.join("sub")).unwrap();
@@ -28,7 +28,7 @@ fn set_time(path: &Path, seconds: i64) {
     utimensat(CWD, path, &times, AtFlags::SYMLINK_NOFOLLOW).unwrap();
 }
 
-/// What the comparer says of a tree that `change` was done to.
+/// Returns the differences reported after applying `change` to one of two identical trees.
 fn after(change: impl FnOnce(&Path)) -> Vec<String> {
     let directory = tempfile::tempdir().unwrap();
     let (one, two) = (directory.path().join("one"), directory.path().join("two"));

@@ -1,4 +1,4 @@
-//! Writes the config files of a trial fleet: the same files a person would write.
+//! Writes the config files of the demo fleet, in the same format that users write.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use super::state::State;
 use crate::error::{CliError, Result};
 use proto_types::Code;
 
-/// Names of the coordinators, in the order of their node ids from 1.
+/// Coordinator names in node ID order, starting at 1.
 pub(super) const COORDINATORS: [&str; 3] = ["coordinator-1", "coordinator-2", "coordinator-3"];
 
 #[derive(Serialize)]
@@ -84,20 +84,17 @@ struct Source<'a> {
     keys: &'a [&'a str],
 }
 
-/// `host:port` of each coordinator.
+/// Returns each coordinator's `host:port`.
 pub(super) fn addresses(state: &State) -> Vec<String> {
     state.saved.ports[..3].iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
-/// `host:port` of each coordinator's metrics.
+/// Returns the `host:port` of each coordinator's metrics endpoint.
 pub(super) fn metrics_addresses(state: &State) -> Vec<String> {
     state.saved.ports[3..].iter().map(|port| format!("127.0.0.1:{port}")).collect()
 }
 
-/// Writes a coordinator's config, `at` counting from 0, and gives its path.
-///
-/// # Errors
-/// When it cannot be written.
+/// Writes the config of the coordinator at zero-based index `at` and returns its path.
 pub(super) fn coordinator(
     state: &State,
     at: usize,
@@ -126,20 +123,14 @@ pub(super) fn coordinator(
     write(&state.path(COORDINATORS[at]).join("coordinator.toml"), &config)
 }
 
-/// Writes `operator.toml` and gives its path.
-///
-/// # Errors
-/// When it cannot be written.
+/// Writes `operator.toml` and returns its path.
 pub(super) fn operator(state: &State, tls: &Files) -> Result<PathBuf> {
     let config = Operator { coordinators: addresses(state), pins: "pins.json", tls: tls.into() };
     write(&state.path("operator").join(crate::operator::FILE), &config)
 }
 
-/// Writes `agent.toml` and gives its path. The agent sends to the coordinator at `first` as long as
-/// that answers.
-///
-/// # Errors
-/// When it cannot be written.
+/// Writes `agent.toml` and returns its path. The agent uploads to the coordinator at index `first`
+/// as long as it responds.
 pub(super) fn agent(
     state: &State,
     first: usize,
@@ -159,7 +150,7 @@ pub(super) fn agent(
         socket,
         recovery_key: &recovery_key,
         tls: tls.into(),
-        // Each backup is a step of the story.
+        // The demo triggers each backup explicitly.
         backups: Backups { schedule: "never" },
         sources: [Source { kind: "directory", path: source, keys }],
     };

@@ -1,6 +1,6 @@
-//! Copies a directory tree with all that a backup keeps: bytes and holes, modes, owners where
-//! allowed, modification times, links of both kinds, attributes of the user namespace. The source
-//! is only read. Sockets, pipes and devices are left out, as a backup leaves them out.
+//! Copies a directory tree with everything that a backup preserves: data and holes, modes, owners
+//! (if permitted), modification times, hard links, symlinks and `user.*` extended attributes. The
+//! source is never modified. As in a backup, sockets, pipes and devices are skipped.
 
 use std::collections::BTreeMap;
 use std::fs::{DirBuilder, File, Metadata, OpenOptions};
@@ -14,12 +14,9 @@ use rustix::fs::{AtFlags, CWD, Timespec, Timestamps, utimensat};
 use crate::error::{CliError, Result};
 
 /// Copies `from` to `to`, which must not exist.
-///
-/// # Errors
-/// When something cannot be read or written.
 pub(super) fn tree(from: &Path, to: &Path) -> Result<()> {
     let mut links: BTreeMap<(u64, u64), PathBuf> = BTreeMap::new();
-    // Directories get their attributes last, the deepest first: filling one changes its time.
+    // Set directory attributes last, deepest first, because adding entries changes the mtime.
     let mut made: Vec<(PathBuf, PathBuf)> = Vec::new();
     let mut waiting = vec![(from.to_owned(), to.to_owned())];
     while let Some((source, target)) = waiting.pop() {
@@ -82,7 +79,7 @@ fn file(
     attributes(source, target, metadata)
 }
 
-/// Copies what is data and leaves holes where there are holes.
+/// Copies the file's data and preserves holes.
 fn content(input: &mut File, output: &mut File, size: u64) -> std::io::Result<()> {
     output.set_len(size)?;
     let mut at = 0;
@@ -96,13 +93,13 @@ fn content(input: &mut File, output: &mut File, size: u64) -> std::io::Result<()
     output.flush()
 }
 
-/// The next stretch of data at or after `at`.
+/// Returns the next data range at or after `at`.
 fn next_data(file: &File, at: u64, size: u64) -> std::io::Result<Option<(u64, u64)>> {
     let start = match rustix::fs::seek(file, rustix::fs::SeekFrom::Data(at)) {
         Ok(start) => start,
-        // Nothing but a hole up to the end.
+        // The rest of the file is a hole.
         Err(rustix::io::Errno::NXIO) => return Ok(None),
-        // A file system without holes: all is data.
+        // The file system does not report holes, so treat the rest as data.
         Err(rustix::io::Errno::INVAL | rustix::io::Errno::OPNOTSUPP) => {
             return Ok(Some((at, size)));
         }
@@ -115,7 +112,7 @@ fn next_data(file: &File, at: u64, size: u64) -> std::io::Result<Option<(u64, u6
 fn attributes(source: &Path, target: &Path, metadata: &Metadata) -> Result<()> {
     let set = |error: &std::io::Error| CliError::io("set the attributes of", target, error);
     match std::os::unix::fs::lchown(target, Some(metadata.uid()), Some(metadata.gid())) {
-        // Only root may give files away.
+        // Only root can change a file's owner.
         Err(error) if error.kind() == ErrorKind::PermissionDenied => {}
         other => other.map_err(|error| set(&error))?,
     }
@@ -128,7 +125,7 @@ fn attributes(source: &Path, target: &Path, metadata: &Metadata) -> Result<()> {
                 xattr::set(target, &name, &value).map_err(|error| set(&error))?;
             }
         }
-        // After the owner: a change of owner takes set-user-id away.
+        // Set the mode after the owner, because `chown` clears the setuid bit.
         let mode = std::fs::Permissions::from_mode(metadata.mode() & 0o7777);
         std::fs::set_permissions(target, mode).map_err(|error| set(&error))?;
     }

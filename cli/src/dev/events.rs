@@ -1,37 +1,37 @@
-//! Reads the servers' own events out of their JSON logs: what the story claims about a kill is
-//! shown by what the coordinators wrote, not by the driver's belief.
+//! Reads events from the servers' JSON logs, so that the demo can check its claims about failover
+//! against the coordinators' own records.
 
 use std::path::{Path, PathBuf};
 
 use jiff::Timestamp;
 use serde_json::Value;
 
-/// First data of an upload reached a coordinator's disk.
+/// The first data of an upload reached a coordinator's disk.
 pub(super) const UPLOAD_PROGRESS: &str = "upload_progress";
-/// A coordinator began to take a bundle.
+/// A coordinator started receiving a bundle.
 pub(super) const UPLOAD_STARTED: &str = "upload_started";
-/// A point was applied.
+/// A backup's commit was applied.
 pub(super) const POINT_COMMITTED: &str = "point_committed";
 
 /// One line of a server's log.
 #[derive(Debug, Clone)]
 pub(super) struct Event {
-    /// The server's name.
+    /// Name of the server that logged the event.
     pub(super) server: String,
-    /// When it was written, by the machine's clock.
+    /// System time at which the line was written.
     pub(super) at: Timestamp,
-    /// Its name: the message of the line.
+    /// The event name, or the log message if there is none.
     pub(super) name: String,
     fields: Value,
 }
 
 impl Event {
-    /// The same event at another time.
+    /// Returns a copy with a different timestamp.
     pub(super) fn at_time(&self, at: Timestamp) -> Self {
         Self { at, ..self.clone() }
     }
 
-    /// A field as text, whatever its JSON type is.
+    /// Returns a string or number field as text.
     pub(super) fn text(&self, field: &str) -> Option<String> {
         match self.fields.get(field)? {
             Value::String(text) => Some(text.clone()),
@@ -40,24 +40,24 @@ impl Event {
         }
     }
 
-    /// A field as a number, whether it was logged as one or as text.
+    /// Returns a field as a number, whether it was logged as a number or a string.
     pub(super) fn number(&self, field: &str) -> Option<u64> {
         self.text(field)?.parse().ok()
     }
 }
 
-/// The logs of several servers.
+/// The log files of several servers.
 pub(super) struct Logs {
     files: Vec<(String, PathBuf)>,
 }
 
 impl Logs {
-    /// Logs by the names of their servers.
+    /// Takes pairs of server name and log path.
     pub(super) const fn new(files: Vec<(String, PathBuf)>) -> Self {
         Self { files }
     }
 
-    /// All events since a moment, in the order of their times.
+    /// Returns all events since `moment`, ordered by time.
     pub(super) fn since(&self, moment: Timestamp) -> Vec<Event> {
         let mut events: Vec<Event> = self
             .files
@@ -71,9 +71,9 @@ impl Logs {
 }
 
 fn read(server: &str, path: &Path) -> Vec<Event> {
-    // A log that is not there yet has no events.
+    // The log may not exist yet.
     let bytes = std::fs::read(path).unwrap_or_default();
-    // A server that is being killed may leave half a line.
+    // A killed server may leave a partial line.
     bytes.split(|byte| *byte == b'\n').filter_map(|line| parse(server, line)).collect()
 }
 

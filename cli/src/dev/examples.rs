@@ -1,5 +1,5 @@
-//! The example cluster of `deploy/examples/harbour`, built into the binary, so that the story can
-//! be told wherever the binary is. A test compares this list with the directory.
+//! Embeds the example cluster from `deploy/examples/harbour`, so that the demo needs only the
+//! binary. A test compares the file list with that directory.
 
 use std::path::Path;
 
@@ -14,7 +14,7 @@ macro_rules! files {
     };
 }
 
-/// Path within the cluster, and content.
+/// Relative path and content of each file.
 const FILES: &[(&str, &[u8])] = files! {
     "apps/berths/configmap.yaml"
     "apps/berths/deployment.yaml"
@@ -37,17 +37,14 @@ const FILES: &[(&str, &[u8])] = files! {
     "vault/vaultserver.yaml"
 };
 
-/// Which of the files are keys, as the examples' README says.
+/// Patterns for the files that contain keys, as listed in the examples' README.
 pub(super) const KEYS: [&str; 2] = ["**/*secret*.yaml", "**/unseal-keys.yaml"];
-/// The Secret that the story changes and brings back.
+/// The Secret that the demo changes and restores.
 pub(super) const SECRET: &str = "apps/berths/secret.yaml";
-/// The password in that Secret, and what the story puts in its place.
+/// The original password in that Secret and its replacement.
 pub(super) const PASSWORD: (&str, &str) = ("fake-password-november", "fake-password-december");
 
 /// Writes the example cluster's files under `directory`, which must not exist.
-///
-/// # Errors
-/// When something cannot be written.
 pub(super) fn write(directory: &Path) -> Result<()> {
     for (name, content) in FILES {
         let path = directory.join(name);

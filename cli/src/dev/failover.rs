@@ -1,6 +1,6 @@
-//! The loud step of the story: the leader is killed between the first byte and the commit of an
-//! upload, which ends acknowledged all the same. That the kill fell in between is shown by the
-//! coordinators' own events.
+//! The demo's failover step: kills the leader between the first byte and the commit of an upload,
+//! and checks that the backup is still acknowledged. The coordinators' logs confirm the timing of
+//! the kill.
 
 use std::fs::OpenOptions;
 use std::io::Write;
@@ -18,21 +18,21 @@ use super::story::Story;
 use super::wait;
 use crate::error::{CliError, Result};
 
-/// Incompressible bytes added before the third backup.
+/// Size of the incompressible file that is added before the third backup.
 const BYTES: u64 = 72 << 20;
-/// The smallest upload that counts.
+/// Minimum size that identifies the large upload.
 const UPLOAD_BYTES_MIN: u64 = 64 << 20;
-/// Slow enough that the kill falls into the upload, on the fastest machine.
+/// Upload rate limit, low enough that the kill happens mid-upload even on a fast machine.
 const RATE: &str = "12MiB";
-/// The first byte: reading and sealing come before it.
+/// Timeout for the first uploaded byte, including reading and encryption.
 const FIRST_BYTE_DEADLINE: Duration = Duration::from_secs(300);
-/// An acknowledged point is applied by every coordinator that runs.
+/// Timeout for the running coordinators to apply an acknowledged backup.
 const COMMIT_DEADLINE: Duration = Duration::from_secs(60);
-/// A backup that failed clearly is tried this often in all.
+/// Maximum number of attempts for a backup that fails with a retryable error.
 const TRIES: u32 = 5;
 
 impl Story<'_> {
-    /// Adds a large file to the source, and kills the leader during its upload.
+    /// Adds a large file to the source and kills the leader during its upload.
     pub(super) async fn survive_a_lost_leader(&mut self) -> Result<(Point, usize)> {
         self.narrator.begin("losing the leader during an upload");
         self.add_incompressible()?;
@@ -43,7 +43,7 @@ impl Story<'_> {
         let upload = match self.wait_for_first_byte(&logs, begun, &mut running).await {
             Ok(upload) => upload,
             Err(error) => {
-                // What the backup itself said tells more.
+                // Prefer the backup's own error, which is more specific.
                 if running.has_ended()? {
                     running.finish().await?;
                 }
@@ -78,7 +78,7 @@ impl Story<'_> {
         Ok((point, leader))
     }
 
-    /// Starts the killed coordinator again and waits until it lacks nothing.
+    /// Restarts the killed coordinator and waits until it has caught up.
     pub(super) async fn bring_back(&mut self, killed: usize) -> Result<()> {
         self.narrator.begin("bringing the killed coordinator back");
         self.fleet()?.start(killed)?;
@@ -110,7 +110,7 @@ impl Story<'_> {
         Logs::new(files.collect())
     }
 
-    /// Waits until a coordinator wrote that data of the large bundle has reached it.
+    /// Waits until a coordinator logs that it has received data of the large bundle.
     async fn wait_for_first_byte(
         &mut self,
         logs: &Logs,
@@ -131,7 +131,7 @@ impl Story<'_> {
         .await
     }
 
-    /// Ends the backup that was interrupted, again if it failed in a way that may be tried again.
+    /// Waits for the interrupted backup to finish, and retries it after retryable errors.
     async fn acknowledged(
         &self,
         first: Running,
@@ -166,7 +166,7 @@ impl Story<'_> {
     }
 }
 
-/// The event of first data for an upload that is large enough.
+/// Returns the event for the first data of the large upload.
 fn first_byte(events: &[Event]) -> Option<Event> {
     let started = events.iter().find(|event| {
         event.name == UPLOAD_STARTED
@@ -179,11 +179,11 @@ fn first_byte(events: &[Event]) -> Option<Event> {
             && event.text("lease") == started.text("lease")
             && event.text("bundle") == started.text("bundle")
     })?;
-    // The size is that of the bundle; the progress event knows only what has come so far.
+    // Keep the start event's size, because the progress event has only the bytes received so far.
     Some(started.at_time(progress.at))
 }
 
-/// First byte, kill, commit: in this order, or the step has shown nothing.
+/// Fails unless the kill happened between the first byte and the commit.
 fn require_order(upload: &Event, killed: Timestamp, committed: &Event) -> Result<()> {
     if upload.at <= killed && killed < committed.at {
         return Ok(());
@@ -198,7 +198,7 @@ fn require_order(upload: &Event, killed: Timestamp, committed: &Event) -> Result
     .with_remedy("run the demo again; this step depends on timing"))
 }
 
-/// A name in the directory that nothing has yet.
+/// Returns an unused file name in `directory`.
 fn free_name(directory: &std::path::Path, base: &str) -> PathBuf {
     let mut path = directory.join(format!("{base}.bin"));
     let mut count = 1;
@@ -209,7 +209,7 @@ fn free_name(directory: &std::path::Path, base: &str) -> PathBuf {
     path
 }
 
-// The logs carry the machine's clock, so the driver must too.
+// The logs use the system clock, so the driver must use it too.
 fn now() -> Timestamp {
     Timestamp::now()
 }
@@ -219,7 +219,7 @@ mod tests {
     use super::*;
     use crate::dev::events::Logs;
 
-    /// The events of one log with these lines.
+    /// Parses `lines` as one server's log.
     fn events(lines: &[&str]) -> Vec<Event> {
         let directory = tempfile::tempdir().unwrap();
         let path = directory.path().join("log");

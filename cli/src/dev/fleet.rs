@@ -1,4 +1,4 @@
-//! The three coordinator processes: started, watched, killed, asked.
+//! Starts, monitors, queries and kills the demo's three coordinator processes.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,12 +20,12 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::listing;
 
-/// A first election, or one after a kill, takes a few seconds on a busy machine.
+/// Timeout for a leader election, which can take a few seconds on a busy machine.
 const READY_DEADLINE: Duration = Duration::from_secs(60);
-/// A node that was away may have to fetch every bundle.
+/// Timeout for catching up. A restarted node may have to fetch every bundle.
 const CATCH_UP_DEADLINE: Duration = Duration::from_secs(180);
 
-/// The coordinators of a trial fleet.
+/// The coordinators of the demo fleet.
 pub(super) struct Fleet {
     exe: PathBuf,
     configs: Vec<PathBuf>,
@@ -35,10 +35,7 @@ pub(super) struct Fleet {
 }
 
 impl Fleet {
-    /// Writes all config files; starts nothing.
-    ///
-    /// # Errors
-    /// When a certificate or file cannot be made.
+    /// Issues certificates and writes all config files, without starting any process.
     pub(super) fn prepare(
         context: &Context,
         state: &State,
@@ -57,7 +54,7 @@ impl Fleet {
         let tls = pki.issue("operator", &Identity { fleet, party })?;
         configs::operator(state, &tls)?;
         let tls = TlsFiles { ca: tls.ca, certificate: tls.certificate, key: tls.key }.load()?;
-        // Short tries: who polls asks again anyway.
+        // Use short timeouts, because callers poll.
         let policy = RetryPolicy {
             call_timeout: Duration::from_secs(2),
             total_timeout: Duration::from_secs(2),
@@ -72,10 +69,7 @@ impl Fleet {
         })
     }
 
-    /// Starts one coordinator, counting from 0.
-    ///
-    /// # Errors
-    /// When the process cannot be made.
+    /// Starts the coordinator at zero-based index `at`.
     pub(super) fn start(&mut self, at: usize) -> Result<()> {
         let arguments = ["--log", "json", "coordinator", "run", "--stop-with-stdin", "--config"];
         let mut arguments: Vec<std::ffi::OsString> = arguments.map(Into::into).to_vec();
@@ -85,10 +79,8 @@ impl Fleet {
         Ok(())
     }
 
-    /// Starts all, and waits until they have a leader and each other.
-    ///
-    /// # Errors
-    /// When one ends by itself or they are not ready in time.
+    /// Starts all coordinators and waits until there is a leader and all are reachable. Fails if
+    /// one exits or on a timeout.
     pub(super) async fn start_all(&mut self) -> Result<v1::GetStatusResponse> {
         for at in 0..COORDINATORS.len() {
             self.start(at)?;
@@ -100,10 +92,8 @@ impl Fleet {
         .await
     }
 
-    /// Waits until the fleet's status is as wanted.
-    ///
-    /// # Errors
-    /// When that takes too long, or a running coordinator ends by itself.
+    /// Waits until the fleet's status satisfies `wanted`. Fails on a timeout or if a coordinator
+    /// exits unexpectedly.
     pub(super) async fn wait_for(
         &mut self,
         fact: &str,
@@ -117,7 +107,7 @@ impl Fleet {
             }
             match status(client).await {
                 Ok(status) => Ok(Some(status).filter(&mut wanted)),
-                // Between two leaders nobody answers.
+                // Requests fail during a leader election.
                 Err(error) if error.code().is_retryable() => Ok(None),
                 Err(error) => Err(error),
             }
@@ -125,10 +115,7 @@ impl Fleet {
         .await
     }
 
-    /// Which coordinator leads now, counting from 0, with its term.
-    ///
-    /// # Errors
-    /// When nobody leads for too long.
+    /// Waits for a leader and returns its zero-based index and term.
     pub(super) async fn leader(&mut self) -> Result<(usize, u64)> {
         let status =
             self.wait_for("a leader", READY_DEADLINE, |status| status.leader_id != 0).await?;
@@ -142,10 +129,7 @@ impl Fleet {
         Ok((at, status.term))
     }
 
-    /// SIGKILLs one coordinator and waits until it is gone.
-    ///
-    /// # Errors
-    /// When it was not running.
+    /// Sends SIGKILL to a coordinator and waits for it to exit. Fails if it was not running.
     pub(super) async fn kill(&mut self, at: usize) -> Result<()> {
         let server = self.servers[at].take().ok_or_else(|| {
             CliError::new(Code::Internal, format!("{} is not running", COORDINATORS[at]))
@@ -153,24 +137,18 @@ impl Fleet {
         server.kill().await
     }
 
-    /// Fails if one that should run has ended by itself.
-    ///
-    /// # Errors
-    /// `UNAVAILABLE`, with its last words.
+    /// Returns `UNAVAILABLE`, with its last output, if a coordinator has exited unexpectedly.
     pub(super) fn require_alive(&mut self) -> Result<()> {
         self.servers.iter_mut().flatten().try_for_each(Server::require_alive)
     }
 
-    /// Process id of a coordinator, for the story.
+    /// Returns a coordinator's PID, for display.
     pub(super) fn pid(&self, at: usize) -> Option<u32> {
         self.servers[at].as_ref().and_then(Server::pid)
     }
 
-    /// Waits until a restarted coordinator has applied what the leader had, and holds every bundle
-    /// that points need.
-    ///
-    /// # Errors
-    /// When that takes too long.
+    /// Waits until a restarted coordinator has applied the leader's log and has every bundle that
+    /// backups need.
     pub(super) async fn wait_caught_up(&mut self, at: usize) -> Result<u64> {
         let node_id = at as u64 + 1;
         let mut goal = None;
@@ -179,7 +157,7 @@ impl Fleet {
             .wait_for(&fact, CATCH_UP_DEADLINE, |status| {
                 let leader = status.nodes.iter().find(|node| node.leader && node.reachable);
                 let Some(leader) = leader else { return false };
-                // What was in the log when it came back; the log may grow on.
+                // Fix the target at the first poll, because the log may keep growing.
                 let goal = *goal.get_or_insert(leader.last_log_index);
                 let node = status.nodes.iter().find(|node| node.node_id == node_id);
                 node.is_some_and(|node| {
@@ -191,10 +169,7 @@ impl Fleet {
         Ok(node.map_or(0, |node| node.applied_index))
     }
 
-    /// Stops all that run, gracefully and together.
-    ///
-    /// # Errors
-    /// When one had to be killed.
+    /// Gracefully stops all running coordinators in parallel. Fails if one had to be killed.
     pub(super) async fn stop_all(&mut self) -> Result<()> {
         let running: Vec<Server> = self.servers.iter_mut().filter_map(Option::take).collect();
         let mut stopping = tokio::task::JoinSet::new();

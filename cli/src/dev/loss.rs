@@ -1,5 +1,5 @@
-//! The sad step of the story and its good end: everything of the workload cluster is destroyed,
-//! and comes back from the recovery key alone, with the coordinators and without them.
+//! The demo's disaster recovery steps: destroy the cluster, then restore it with only the recovery
+//! key, both with and without the coordinators.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -11,7 +11,7 @@ use crate::error::Result;
 use crate::output::count;
 
 impl Story<'_> {
-    /// Destroys the cluster: its source, its agent, its keys.
+    /// Stops the agent and deletes the cluster's source, agent state and keys.
     pub(super) async fn destroy_cluster(&mut self) -> Result<()> {
         self.narrator.begin("losing the cluster");
         self.stop_agent().await?;
@@ -23,7 +23,7 @@ impl Story<'_> {
         ))
     }
 
-    /// Restores through the coordinators with the recovery key alone.
+    /// Restores from the coordinators with only the recovery key.
     pub(super) async fn recover_from_fleet(
         &mut self,
         point: &Point,
@@ -40,7 +40,7 @@ impl Story<'_> {
         ))
     }
 
-    /// Restores from a file with every coordinator stopped.
+    /// Stops all coordinators and restores from an export file.
     pub(super) async fn recover_from_file(&mut self, file: &Path, expected: &Tree) -> Result<()> {
         self.narrator.begin("recovering from a file, without coordinators");
         self.fleet()?.stop_all().await?;
@@ -52,7 +52,7 @@ impl Story<'_> {
         )
     }
 
-    /// An empty place under the state directory.
+    /// Deletes `name` under the state directory and returns its path.
     pub(super) fn fresh(&self, name: &str) -> Result<std::path::PathBuf> {
         self.state.destroy(name)?;
         Ok(self.state.path(name))

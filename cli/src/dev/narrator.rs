@@ -1,5 +1,5 @@
-//! Tells the story: a line in plain words with the time since the start for people, a list of
-//! steps for programs.
+//! Reports the demo's progress, as text lines with the elapsed time or as a list of steps for JSON
+//! output.
 
 use serde::Serialize;
 
@@ -7,18 +7,18 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::output::labelled;
 
-/// A step that was done.
+/// A completed demo step.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Told {
-    /// Seconds since the start.
+    /// Seconds since the demo started.
     pub(super) seconds: f64,
-    /// Which step.
+    /// Name of the step.
     pub(super) step: String,
-    /// What happened.
+    /// Description of the result.
     pub(super) text: String,
 }
 
-/// Tells what happens.
+/// Prints and records the demo's progress.
 pub(super) struct Narrator<'a> {
     context: &'a Context,
     started_millis: u64,
@@ -30,7 +30,7 @@ pub(super) struct Narrator<'a> {
 }
 
 impl<'a> Narrator<'a> {
-    /// Starts the clock.
+    /// Creates a reporter and starts its timer.
     pub(super) fn new(context: &'a Context, is_tour: bool) -> Self {
         let started_millis = context.env.clock.elapsed_millis();
         Self {
@@ -43,7 +43,7 @@ impl<'a> Narrator<'a> {
         }
     }
 
-    /// A step begins: what fails from here on failed in it.
+    /// Starts a step. Later errors are attributed to it.
     pub(super) fn begin(&mut self, step: &str) {
         step.clone_into(&mut self.step);
     }
@@ -64,10 +64,7 @@ impl<'a> Narrator<'a> {
         }
     }
 
-    /// Says what happened.
-    ///
-    /// # Errors
-    /// When standard output is gone.
+    /// Reports a main event. Fails if standard output is closed.
     pub(super) fn say(&mut self, text: &str) -> Result<()> {
         self.detail(text)?;
         if !self.is_tour || self.context.screen.is_json() {
@@ -77,13 +74,11 @@ impl<'a> Narrator<'a> {
         self.context.screen.text(&labelled(&format!("{}.", self.printed), text))
     }
 
-    /// Reports an event that the tour omits. `--once` and JSON output include it.
-    ///
-    /// # Errors
-    /// When standard output is closed.
+    /// Reports an event that the tour omits. `--once` and JSON output include it. Fails if standard
+    /// output is closed.
     pub(super) fn detail(&mut self, text: &str) -> Result<()> {
         let millis = self.context.env.clock.elapsed_millis().saturating_sub(self.started_millis);
-        // Precise far beyond any story's length.
+        // An `f64` is exact for any realistic duration.
         #[allow(clippy::cast_precision_loss)]
         let seconds = millis as f64 / 1000.0;
         self.told.push(Told { seconds, step: self.step.clone(), text: text.to_owned() });
@@ -93,7 +88,7 @@ impl<'a> Narrator<'a> {
         self.context.screen.text(&labelled(&format!("[{seconds:>6.1} s]"), text))
     }
 
-    /// All that was told.
+    /// Returns all recorded steps.
     pub(super) fn told(&self) -> &[Told] {
         &self.told
     }

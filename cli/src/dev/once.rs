@@ -1,5 +1,5 @@
-//! `dev --once`: the story on a given directory, without a person. It ends well only if all of it
-//! held.
+//! `dev --once`: runs the demo non-interactively on a given directory. It succeeds only if every
+//! check passes.
 
 use std::ffi::OsStr;
 use std::fs::OpenOptions;
@@ -16,12 +16,13 @@ use super::story::Story;
 use crate::error::{CliError, Result};
 use crate::output::count;
 
-/// Files that are treated as keys: enough that real manifests have some.
+/// Patterns for files that are treated as keys, broad enough to match some real manifests.
 const KEYS: [&str; 3] = ["**/*[Ss]ecret*", "**/*.key", "**/*unseal*"];
-/// From this many items on, one changed file must make a delta, not a full manifest.
+/// Minimum number of items at which one changed file must produce a delta instead of a full
+/// manifest.
 const DELTA_ITEMS: u64 = 16;
 
-/// What to do the story on.
+/// The source and output directories of a `--once` run.
 #[derive(Debug)]
 pub(super) struct Once {
     source: PathBuf,
@@ -29,10 +30,8 @@ pub(super) struct Once {
 }
 
 impl Once {
-    /// Checks the directories before anything is started.
-    ///
-    /// # Errors
-    /// When one is in the way of another, or OUT is not empty.
+    /// Validates the directories before anything starts. Fails if they overlap or the output
+    /// directory is not empty.
     pub(super) fn check(source: &Path, out: &Path, data: &Path) -> Result<Self> {
         if !source.is_dir() {
             return Err(CliError::usage(format!(
@@ -83,7 +82,7 @@ impl Once {
     }
 }
 
-/// The absolute path of something that may not exist yet.
+/// Canonicalizes a path that may not exist yet.
 fn resolve(path: &Path) -> Result<PathBuf> {
     let absolute =
         std::path::absolute(path).map_err(|error| CliError::io("resolve", path, &error))?;
@@ -103,7 +102,7 @@ fn resolve(path: &Path) -> Result<PathBuf> {
     }
 }
 
-/// Tells the story.
+/// Runs all steps of the `--once` demo.
 pub(super) async fn tell(job: &Once, story: &mut Story<'_>) -> Result<()> {
     story.start_fleet().await?;
     let original = story.copy_source(&job.source)?;
@@ -127,7 +126,7 @@ pub(super) async fn tell(job: &Once, story: &mut Story<'_>) -> Result<()> {
 }
 
 impl Story<'_> {
-    /// Copies the source to where the agent looks, and reads what it is.
+    /// Copies the source into the agent's source directory and returns a snapshot of the original.
     fn copy_source(&mut self, from: &Path) -> Result<Tree> {
         self.narrator.begin("copying the source");
         self.state.destroy("source")?;
@@ -146,7 +145,6 @@ impl Story<'_> {
         Ok(original)
     }
 
-    /// The first backup.
     pub(super) async fn first_backup(&mut self, source: &Tree) -> Result<Point> {
         self.narrator.begin("the first backup");
         let point = self.backup().await?;
@@ -160,7 +158,7 @@ impl Story<'_> {
         Ok(point)
     }
 
-    /// Changes the smallest file, or makes one where there is none.
+    /// Changes the smallest file, or creates one if there is none.
     fn change_one_file(&mut self, original: &Tree) -> Result<()> {
         self.narrator.begin("changing one file");
         let source = self.state.path("source");
@@ -168,7 +166,7 @@ impl Story<'_> {
         let path = source.join(&name);
         let change = |error| CliError::io("change", &path, &error);
         if let Ok(metadata) = path.metadata() {
-            // A file that its owner may not write is changed all the same.
+            // The file may be read-only.
             let mode = metadata.permissions().mode() | 0o200;
             std::fs::set_permissions(&path, std::fs::Permissions::from_mode(mode))
                 .map_err(change)?;
@@ -178,7 +176,7 @@ impl Story<'_> {
         self.narrator.say(&format!("Changed one file: {}", agent::shown::path(&name)))
     }
 
-    /// The second backup.
+    /// Takes the second backup, and checks that it is incremental if the source is large enough.
     async fn delta_backup(&mut self, original: &Tree) -> Result<()> {
         self.narrator.begin("the second backup");
         let point = self.backup().await?;
@@ -196,7 +194,7 @@ impl Story<'_> {
         ))
     }
 
-    /// The first point, by its time, to OUT.
+    /// Restores the first backup to `out`, selecting it by time.
     async fn restore_first(&mut self, first: &Point, out: &Path, original: &Tree) -> Result<()> {
         self.narrator.begin("restoring the first point by its time");
         let cluster = self.cluster.name.clone();
@@ -209,7 +207,7 @@ impl Story<'_> {
         ))
     }
 
-    /// The newest point.
+    /// Restores the latest backup and compares it with `latest`.
     async fn restore_newest(&mut self, newest: &Point, latest: &Tree) -> Result<()> {
         self.narrator.begin("restoring the newest point");
         let to = self.fresh("restored/newest")?;
@@ -223,7 +221,7 @@ impl Story<'_> {
         ))
     }
 
-    /// The original was never changed, and OUT still equals it.
+    /// Checks that the source is unchanged and that the output directory still matches it.
     fn confirm_untouched(&mut self, job: &Once, original: &Tree) -> Result<()> {
         self.narrator.begin("comparing at the end");
         require_equal(original, &job.source)?;

@@ -1,5 +1,5 @@
-//! A certificate authority of the fleet's own and a certificate per party, as PEM files in
-//! `STATE/pki`, made once and used again. Identities are DNS names (`proto::identity`).
+//! The demo fleet's CA and one certificate per principal, stored as PEM files in `STATE/pki` and
+//! reused across runs. Identities are encoded as DNS names (`proto::identity`).
 
 use std::path::{Path, PathBuf};
 
@@ -16,10 +16,10 @@ use crate::private_file;
 
 const CA_CERTIFICATE: &str = "ca.pem";
 const CA_KEY: &str = "ca.key";
-/// Certificates of a trial fleet are valid this long; nothing renews them.
+/// Certificate lifetime. Demo certificates are never renewed.
 const YEARS: i16 = 10;
 
-/// The fleet's certificate authority.
+/// The demo fleet's CA.
 pub(super) struct Pki {
     directory: PathBuf,
     fleet: FleetId,
@@ -27,21 +27,18 @@ pub(super) struct Pki {
     today: Date,
 }
 
-/// Where a party's PEM files are.
+/// Paths of a principal's PEM files.
 pub(super) struct Files {
-    /// The CA's certificate.
+    /// The CA certificate.
     pub(super) ca: PathBuf,
-    /// The party's certificate.
+    /// The principal's certificate.
     pub(super) certificate: PathBuf,
-    /// Its key.
+    /// The principal's private key.
     pub(super) key: PathBuf,
 }
 
 impl Pki {
-    /// Opens the authority in `directory`, or makes it.
-    ///
-    /// # Errors
-    /// When a file cannot be made, or the one that is there is no key.
+    /// Opens the CA in `directory`, or creates it.
     pub(super) fn open(directory: &Path, fleet: FleetId, today: Date) -> Result<Self> {
         private_file::make_directory(directory)?;
         let key_path = directory.join(CA_KEY);
@@ -55,16 +52,13 @@ impl Pki {
         let pki = Self { directory: directory.to_owned(), fleet, key, today };
         let certificate = pki.authority()?.self_signed(&pki.key).map_err(|error| failed(&error))?;
         private_file::create(&directory.join(CA_CERTIFICATE), certificate.pem().as_bytes())?;
-        // The key last: it is what says that the authority is whole.
+        // Write the key last, because its presence marks the CA as complete.
         private_file::create(&key_path, pki.key.serialize_pem().as_bytes())?;
         Ok(pki)
     }
 
-    /// The files of a party, made if they are not there. `name` is that of its files; the
-    /// identity must not change under the same name.
-    ///
-    /// # Errors
-    /// When they cannot be made.
+    /// Returns a principal's files, issuing them if they do not exist. `name` is the file stem and
+    /// must always be used with the same identity.
     pub(super) fn issue(&self, name: &str, identity: &Identity) -> Result<Files> {
         let files = Files {
             ca: self.directory.join(CA_CERTIFICATE),
@@ -85,7 +79,7 @@ impl Pki {
         let authority = self.authority()?;
         let issuer = Issuer::from_params(&authority, &self.key);
         let certificate = leaf.signed_by(&key, &issuer).map_err(|error| failed(&error))?;
-        // Half a pair from an interrupted start is no pair.
+        // Remove an incomplete pair left by an interrupted start.
         for half in [&files.certificate, &files.key] {
             if half.exists() {
                 std::fs::remove_file(half).map_err(|error| CliError::io("remove", half, &error))?;
@@ -102,7 +96,7 @@ impl Pki {
         ca.distinguished_name.push(DnType::CommonName, format!("strongroom fleet {}", self.fleet));
         ca.is_ca = IsCa::Ca(BasicConstraints::Constrained(0));
         ca.key_usages = vec![KeyUsagePurpose::KeyCertSign, KeyUsagePurpose::CrlSign];
-        // What it signs can name parties of this fleet only.
+        // Restrict the CA to principals of this fleet.
         ca.name_constraints = Some(NameConstraints {
             permitted_subtrees: vec![GeneralSubtree::DnsName(format!(
                 "{}.strongroom.internal",
@@ -115,11 +109,11 @@ impl Pki {
     }
 
     fn set_validity(&self, certificate: &mut CertificateParams) {
-        // A day back, for clocks that differ.
+        // Backdate by a day to allow for clock skew.
         let first = self.today.yesterday().unwrap_or(self.today);
         let day = |date: Date, years: i16| {
             let month = u8::try_from(date.month()).unwrap_or(1);
-            // 29 February does not exist in most years.
+            // Avoid February 29, which does not exist in most years.
             let day = u8::try_from(date.day().min(28)).unwrap_or(1);
             date_time_ymd(i32::from(date.year() + years), month, day)
         };
@@ -152,7 +146,7 @@ mod tests {
             Party::Agent(ClusterId::from_bytes([9; 16])),
             Party::Operator { name: "dev".into(), role: Role::Admin },
         ] {
-            // Opened anew each time, as every start does.
+            // Reopen the CA each time, as every start does.
             let pki = Pki::open(directory.path(), fleet, today).unwrap();
             let identity = Identity { fleet, party };
             let files = pki.issue("party", &identity).unwrap();

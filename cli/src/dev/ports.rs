@@ -1,5 +1,5 @@
-//! Chooses ports that stay free: below the range from which the system takes source ports, so
-//! that no outgoing connection of anybody sits on one while its coordinator is down.
+//! Chooses the demo's ports below the ephemeral range, so that no outgoing connection can take one
+//! while its coordinator is down.
 
 use std::net::{Ipv4Addr, TcpListener};
 
@@ -8,23 +8,20 @@ use proto_types::env::Random;
 
 use crate::error::{CliError, Result};
 
-/// Ports that people expect, used when all are free.
+/// The default ports, used if all are free.
 const USUAL: [u16; 6] = [7401, 7402, 7403, 7411, 7412, 7413];
-/// Above the range from which the project's own tests take theirs.
+/// Above the range that the project's tests use.
 const LOWEST: u16 = 30_000;
-/// Below 32768, where the range of source ports begins on Linux.
+/// Below 32768, where Linux's ephemeral port range starts.
 const HIGHEST: u16 = 32_000;
 
-/// Six free ports: three for gRPC, three for metrics.
-///
-/// # Errors
-/// When no six free ports are found.
+/// Returns six free ports: three for gRPC and three for metrics.
 pub(super) fn choose(random: &dyn Random, usual: bool) -> Result<[u16; 6]> {
     if usual && USUAL.iter().all(|port| is_free(*port)) {
         return Ok(USUAL);
     }
     let span = u64::from(HIGHEST - LOWEST);
-    // Held until all are chosen, so that none is chosen twice.
+    // Keep the listeners open until all ports are chosen, to avoid duplicates.
     let mut held: Vec<(u16, TcpListener)> = Vec::new();
     for _ in 0..10_000 {
         let port = LOWEST + u16::try_from(random.next_u64() % span).unwrap_or(0);
@@ -43,10 +40,7 @@ pub(super) fn choose(random: &dyn Random, usual: bool) -> Result<[u16; 6]> {
         .with_remedy(format!("free some ports between {LOWEST} and {HIGHEST}")))
 }
 
-/// Refuses when somebody else listens on a port that is ours.
-///
-/// # Errors
-/// `ADDRESS_IN_USE`, naming the port.
+/// Returns `ADDRESS_IN_USE`, naming the port, if any of `ports` is taken.
 pub(super) fn require_free(ports: &[u16]) -> Result<()> {
     match ports.iter().find(|port| !is_free(**port)) {
         None => Ok(()),

@@ -1,5 +1,5 @@
-//! Tries, for real and with the cluster's own certificate and signing key, to commit a recovery
-//! point without the key bundle that opens it. Every coordinator must refuse (invariant B4).
+//! Demo step that tries to commit a backup without the key bundle that decrypts it, using the
+//! cluster's real certificate and signing key. Every coordinator must reject it (invariant B4).
 
 use bundle::{ConfigSealer, Encoding, Keyring, SealedBundle, SigningKey};
 use bytes::Bytes;
@@ -13,15 +13,15 @@ use proto_types::{BundleFormat, BundleId, ClusterId, Code, Epoch, FleetId, Seque
 use super::story::Story;
 use crate::error::{CliError, Result};
 
-/// Pieces of a bundle in an upload.
+/// Chunk size for bundle uploads.
 const PIECE_BYTES: usize = 256 << 10;
-/// The lease's life; the probe takes a second.
+/// Upload lease TTL. The probe takes about a second.
 const LEASE_MILLIS: u64 = 60_000;
 
 impl Story<'_> {
-    /// Sends two commits that must be refused: one without a key bundle, one with an older key
-    /// bundle that lacks the key. The agent is stopped meanwhile and started again: the probe's
-    /// session fences it, as any newer agent would.
+    /// Sends two commits that must be rejected: one without a key bundle, and one with an older key
+    /// bundle that lacks the data key. The agent is stopped and restarted around this, because the
+    /// probe's session fences it as any newer agent would.
     pub(super) async fn refuse_a_keyless_commit(&mut self) -> Result<()> {
         self.narrator.begin("a commit without its key bundle");
         self.stop_agent().await?;
@@ -85,7 +85,7 @@ impl Story<'_> {
         {
             let content = v1::ChangedPoint {
                 added: added.clone(),
-                // The new manifest takes the place of the old one.
+                // The new manifest replaces the old one.
                 dropped: vec![head.manifest_id.clone()],
                 manifest_id: Bytes::copy_from_slice(manifest.as_bytes()),
                 key_bundle_id,
@@ -110,7 +110,7 @@ impl Story<'_> {
         Ok([refusals[0], refusals[1]])
     }
 
-    /// A config bundle under a key that no key bundle holds, and a manifest.
+    /// Builds a manifest and a config bundle, encrypted with a key that is in no key bundle.
     fn seal(
         &self,
         session: &v1::OpenAgentSessionResponse,

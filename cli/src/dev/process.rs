@@ -1,5 +1,5 @@
-//! Child processes of the driver: started with their log in a file, stopped or killed by their
-//! own handle only. They end by themselves when the driver goes, whatever way it goes.
+//! The demo's child processes. Each logs to a file and is signaled only through its own handle.
+//! Children exit automatically when the driver exits for any reason.
 
 use std::ffi::OsString;
 use std::fs::OpenOptions;
@@ -13,24 +13,21 @@ use tokio::process::{Child, ChildStdin, Command};
 
 use crate::error::{CliError, Result};
 
-/// How long a server may take to end after SIGTERM. Where all end together, each first looks for somebody to
-/// take over, and lets its callers finish.
+/// Time that a server has to exit after SIGTERM. When all stop together, each first tries to hand
+/// over to another node and drains its requests.
 const STOP_DEADLINE: Duration = Duration::from_secs(60);
 
-/// A running server.
+/// A running server process.
 pub(super) struct Server {
     name: String,
     child: Child,
     log: PathBuf,
-    /// Its end tells the child that the driver is gone.
+    /// The child detects the driver's exit when this pipe closes.
     _stdin: Option<ChildStdin>,
 }
 
 impl Server {
-    /// Starts `exe` with these arguments, its standard error appended to `log`.
-    ///
-    /// # Errors
-    /// When log or process cannot be made.
+    /// Starts `exe` with `arguments`, appending its standard error to `log`.
     pub(super) fn start(
         exe: &Path,
         name: &str,
@@ -48,7 +45,8 @@ impl Server {
             .stdin(Stdio::piped())
             .stdout(Stdio::null())
             .stderr(output)
-            // A group of its own: Ctrl-C reaches the driver, which stops the children in order.
+            // Use a separate process group, so that Ctrl-C reaches only the driver, which stops the
+            // children in order.
             .process_group(0)
             .kill_on_drop(true);
         forget_settings(&mut command);
@@ -57,12 +55,12 @@ impl Server {
         Ok(Self { name: name.to_owned(), child, log: log.to_owned(), _stdin: stdin })
     }
 
-    /// Process id; `None` when it has ended.
+    /// Returns the PID, or `None` if the process has exited.
     pub(super) fn pid(&self) -> Option<u32> {
         self.child.id()
     }
 
-    /// Fails if it has exited unexpectedly, with the end of its log.
+    /// Fails with the last log line if the process has exited unexpectedly.
     pub(super) fn require_alive(&mut self) -> Result<()> {
         match self.child.try_wait() {
             Ok(None) => Ok(()),
@@ -75,18 +73,18 @@ impl Server {
         }
     }
 
-    /// SIGKILL, as a power cut would: nothing is flushed, nobody is told.
+    /// Sends SIGKILL, so that the process can neither flush data nor notify its peers.
     pub(super) async fn kill(mut self) -> Result<()> {
         self.child.kill().await.map_err(|error| {
             CliError::new(Code::Internal, format!("cannot kill {}: {error}", self.name))
         })
     }
 
-    /// SIGTERM, and waits for the end.
+    /// Sends SIGTERM and waits for the process to exit. Kills it on a timeout.
     pub(super) async fn stop(mut self) -> Result<()> {
         let pid = self.child.id().and_then(|id| Pid::from_raw(i32::try_from(id).ok()?));
         if let Some(pid) = pid {
-            // Between the question and this it may have ended, which is what is wanted.
+            // The process may already have exited.
             let _ = kill_process(pid, Signal::TERM);
         }
         match tokio::time::timeout(STOP_DEADLINE, self.child.wait()).await {
@@ -106,7 +104,7 @@ impl Server {
     }
 }
 
-/// Children are told everything by arguments; what is set for the driver is not for them.
+/// Removes the driver's `STRONGROOM_*` settings. Children are configured only by arguments.
 pub(super) fn forget_settings(command: &mut Command) {
     for name in [
         "STRONGROOM_OPERATOR_DIR",
@@ -120,7 +118,7 @@ pub(super) fn forget_settings(command: &mut Command) {
     }
 }
 
-/// The end of a log, for a sentence.
+/// Returns the last relevant line of a log, for an error message.
 fn last_line(log: &Path) -> String {
     let text = std::fs::read(log).unwrap_or_default();
     let text = String::from_utf8_lossy(&text[text.len().saturating_sub(4096)..]).into_owned();
@@ -160,7 +158,7 @@ mod tests {
             let arguments = vec![OsString::from("-c"), OsString::from(script)];
             Server::start(Path::new("/bin/sh"), "agent", arguments, &log).unwrap()
         };
-        // `cat` ends when its input does: dropping the pipe is the end of the driver.
+        // `cat` exits at EOF, so dropping the pipe simulates the driver's exit.
         let mut reader = start("cat; echo done >&2");
         reader._stdin = None;
         reader.child.wait().await.unwrap();

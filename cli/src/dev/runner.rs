@@ -1,5 +1,5 @@
-//! Runs operator's verbs as a person would: this very program, with arguments, in a process of
-//! its own. The story uses no back door.
+//! Runs CLI commands for the demo as subprocesses of this binary, so that the demo uses the same
+//! interface as a user.
 
 use std::ffi::{OsStr, OsString};
 use std::path::PathBuf;
@@ -13,32 +13,29 @@ use tokio::process::Command;
 use super::process::forget_settings;
 use crate::error::{CliError, Result};
 
-/// No verb of the story takes longer, even on a slow disk with a debug build.
+/// Timeout per command, long enough for a debug build on a slow disk.
 const DEADLINE: Duration = Duration::from_secs(900);
 
-/// This program, as an operator of one fleet.
+/// Runs this binary as a user of one fleet.
 #[derive(Debug, Clone)]
 pub(super) struct Runner {
     exe: PathBuf,
     operator_dir: PathBuf,
 }
 
-/// A verb under way.
+/// A running CLI command.
 pub(super) struct Running {
     what: String,
     child: tokio::process::Child,
 }
 
 impl Runner {
-    /// `exe` with the operator's directory.
     pub(super) const fn new(exe: PathBuf, operator_dir: PathBuf) -> Self {
         Self { exe, operator_dir }
     }
 
-    /// Runs a verb to its end and gives its JSON answer.
-    ///
-    /// # Errors
-    /// The verb's own error, with its code.
+    /// Runs a command to completion and returns its JSON output, or its error with the original
+    /// code.
     pub(super) async fn run<S: AsRef<OsStr>>(
         &self,
         arguments: impl IntoIterator<Item = S>,
@@ -46,10 +43,7 @@ impl Runner {
         self.start(arguments)?.finish().await
     }
 
-    /// Starts a verb.
-    ///
-    /// # Errors
-    /// When the process cannot be made.
+    /// Starts a command without waiting for it.
     pub(super) fn start<S: AsRef<OsStr>>(
         &self,
         arguments: impl IntoIterator<Item = S>,
@@ -76,20 +70,14 @@ impl Runner {
 }
 
 impl Running {
-    /// Whether it has ended, well or not.
-    ///
-    /// # Errors
-    /// When the system does not say.
+    /// Returns whether the command has exited, successfully or not.
     pub(super) fn has_ended(&mut self) -> Result<bool> {
         self.child.try_wait().map(|status| status.is_some()).map_err(|error| {
             CliError::new(Code::Internal, format!("`strongroom {}`: {error}", self.what))
         })
     }
 
-    /// Waits for the end and gives the JSON answer.
-    ///
-    /// # Errors
-    /// The verb's own error, with its code.
+    /// Waits for the command and returns its JSON output, or its error with the original code.
     pub(super) async fn finish(self) -> Result<Value> {
         let what = self.what;
         let output = tokio::time::timeout(DEADLINE, self.child.wait_with_output())
@@ -116,7 +104,7 @@ impl Running {
     }
 }
 
-/// The error that a verb printed as JSON, the last line of its standard error.
+/// Parses the JSON error on the last line of a command's standard error.
 fn read_error(what: &str, stderr: &[u8]) -> CliError {
     let text = String::from_utf8_lossy(stderr);
     let line = text.lines().rfind(|line| !line.trim().is_empty()).unwrap_or("no message");

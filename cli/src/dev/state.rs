@@ -1,17 +1,14 @@
-//! The directory of a trial fleet: who is where, which ports it uses, and how far its story was
-//! told.
+//! The demo fleet's state directory, which records its files, ports and progress. It contains:
 //!
-//! ```text
-//! STATE/dev.json                      this file's `Saved`
-//! STATE/coordinator-1 … coordinator-3 config file and data of each
-//! STATE/agent                         config, KEK, signing key, cache
-//! STATE/operator                      operator.toml, pins, the recovery key
-//! STATE/pki                           certificates
-//! STATE/logs                          a JSON log per process
-//! STATE/exports                       exported recovery points
-//! STATE/source                        what the agent backs up
-//! STATE/restored                      what the story restored, to be compared
-//! ```
+//! - `dev.json`: the persisted demo state
+//! - `coordinator-1` to `coordinator-3`: each coordinator's config and data
+//! - `agent`: config, KEK, signing key and cache
+//! - `operator`: `operator.toml`, pins and the recovery key
+//! - `pki`: certificates
+//! - `logs`: one JSON log per process
+//! - `exports`: exported backups
+//! - `source`: the files that the agent backs up
+//! - `restored`: restored files, for comparison
 
 use std::fs::File;
 use std::path::{Path, PathBuf};
@@ -24,7 +21,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::private_file;
 
-/// Names of all that a trial fleet makes, and so all that it may remove.
+/// The entries that the demo creates. It removes nothing else.
 const OWN: [&str; 11] = [
     "coordinator-1",
     "coordinator-2",
@@ -38,45 +35,42 @@ const OWN: [&str; 11] = [
     "restored",
     "dev.lock",
 ];
-/// The whole recovery key, beside the operator's files: a trial needs no holders of shares.
+/// File in the operator directory that holds the unsplit recovery key. The demo needs no share
+/// holders.
 pub(super) const RECOVERY_KEY: &str = "recovery.key";
 const SAVED: &str = "dev.json";
 const VERSION: u32 = 1;
 
-/// What is remembered from one start to the next.
+/// Demo state that persists across runs.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct Saved {
-    /// Version of this form.
+    /// Format version.
     pub(super) version: u32,
-    /// The fleet.
     pub(super) fleet: FleetId,
-    /// Three for gRPC, three for metrics.
+    /// Three gRPC ports, then three metrics ports.
     pub(super) ports: [u16; 6],
-    /// How many stories were begun; each has clusters of its own.
+    /// Number of demo runs started. Each run uses its own clusters.
     pub(super) stories: u32,
-    /// The cluster whose agent runs after the tour was told to its end.
+    /// The cluster whose agent keeps running after the tour.
     pub(super) live_cluster: Option<String>,
-    /// The cluster that the tour lost and when its first point was committed, for the commands to
-    /// try.
+    /// The cluster that the tour destroyed and the commit time of its first backup, for the
+    /// suggested commands.
     pub(super) lost_cluster: Option<(String, String)>,
 }
 
-/// The directory, held by this process alone.
+/// The state directory, locked by this process.
 pub(super) struct State {
     root: PathBuf,
-    /// What is remembered.
     pub(super) saved: Saved,
-    /// Whether it was there before this start.
+    /// Whether the state existed before this run.
     pub(super) is_used_again: bool,
     _lock: File,
 }
 
 impl State {
-    /// Opens the directory, or makes a new fleet's.
-    ///
-    /// # Errors
-    /// When it belongs to something else, is in use, or cannot be written.
+    /// Opens the directory, or initializes it for a new fleet. Fails if it contains unrelated files
+    /// or is in use.
     pub(super) fn open(root: &Path, context: &Context, usual_ports: bool) -> Result<Self> {
         let root =
             std::path::absolute(root).map_err(|error| CliError::io("resolve", root, &error))?;
@@ -109,25 +103,21 @@ impl State {
         Ok(state)
     }
 
-    /// The directory itself.
     pub(super) fn root(&self) -> &Path {
         &self.root
     }
 
-    /// A place in it.
+    /// Returns the path of `name` in the directory.
     pub(super) fn path(&self, name: &str) -> PathBuf {
         self.root.join(name)
     }
 
-    /// The log of a process.
+    /// Returns the path of a process's log file.
     pub(super) fn log(&self, name: &str) -> PathBuf {
         self.root.join("logs").join(format!("{name}.log"))
     }
 
-    /// Remembers what changed.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Atomically writes the persisted state.
     pub(super) fn save(&self) -> Result<()> {
         let text = serde_json::to_string_pretty(&self.saved).map_err(|error| {
             CliError::new(Code::Internal, format!("cannot encode the demo state as JSON: {error}"))
@@ -139,25 +129,19 @@ impl State {
             .map_err(|error| CliError::io("write", &path, &error))
     }
 
-    /// Removes a part of the directory with all in it, if it is there.
-    ///
-    /// # Errors
-    /// When it cannot be removed.
+    /// Recursively removes the entry `name`, if it exists.
     pub(super) fn destroy(&self, name: &str) -> Result<()> {
         remove(&self.path(name))
     }
 
-    /// Removes all that a trial fleet makes, and the directory if nothing else is in it.
-    ///
-    /// # Errors
-    /// When something cannot be removed.
+    /// Removes everything that the demo creates, and the directory if it is then empty.
     pub(super) fn remove(&self) -> Result<()> {
         for name in OWN {
             self.destroy(name)?;
         }
-        // Last, so that an interrupted removal is recognised as ours.
+        // Remove this last, so that the directory is still recognized after an interrupted removal.
         remove(&self.path(SAVED))?;
-        // A directory that holds something of the person's stays.
+        // This fails if the directory contains the user's files, which is intended.
         let _ = std::fs::remove_dir(&self.root);
         Ok(())
     }
@@ -183,12 +167,12 @@ fn read(path: &Path) -> Result<Option<Saved>> {
     Ok(Some(saved))
 }
 
-/// A directory with something of somebody else's in it is not taken for a fleet.
+/// Rejects a directory that contains files that the demo did not create.
 fn refuse_foreign(root: &Path) -> Result<()> {
     let Ok(mut entries) = std::fs::read_dir(root) else { return Ok(()) };
     let foreign = entries.find_map(|entry| {
         let name = entry.ok()?.file_name();
-        // A start that was cut off before it wrote dev.json leaves only these.
+        // A start that was interrupted before writing `dev.json` leaves only these.
         let ours = OWN.iter().any(|own| name == *own) || name == "dev.json.partial";
         (!ours).then_some(name)
     });

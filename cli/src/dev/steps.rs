@@ -1,4 +1,4 @@
-//! The quiet steps of the story: fleet, cluster, backups, restores, each with its narration.
+//! The demo's basic steps: starting the fleet, enrolling a cluster, backup, restore and export.
 
 use std::ffi::{OsStr, OsString};
 use std::path::{Path, PathBuf};
@@ -19,27 +19,26 @@ use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::verbs::key::RECOVERY_PUB;
 
-/// An agent answers on its socket as soon as it has its session.
+/// Timeout for the agent to open its session and respond on its socket.
 const AGENT_DEADLINE: Duration = Duration::from_secs(60);
-/// Longest path of a Unix socket that Linux takes is 107 bytes.
+/// Linux limits Unix socket paths to 107 bytes.
 const SOCKET_PATH_MAX: usize = 100;
 
-/// A recovery point, as the story refers to it.
+/// A backup made by the demo.
 #[derive(Debug, Clone)]
 pub(super) struct Point {
     /// `CLUSTER@SEQUENCE`.
     pub(super) name: String,
-    /// Its number.
     pub(super) sequence: u64,
-    /// When it was committed, RFC 3339 with milliseconds.
+    /// Commit time in RFC 3339 format, with milliseconds.
     pub(super) committed: String,
     /// `full`, `incremental` or `unchanged`.
     pub(super) form: &'static str,
-    /// Sealed bytes it added.
+    /// Encrypted bytes that the backup added.
     pub(super) added_bytes: u64,
 }
 
-/// What opens a restore.
+/// The key that a restore decrypts with.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum OpenWith {
     /// The agent's KEK.
@@ -49,7 +48,7 @@ pub(super) enum OpenWith {
 }
 
 impl Story<'_> {
-    /// Makes what is not there yet, starts the coordinators, waits for a leader.
+    /// Creates any missing keys and configs, starts the coordinators and waits for a leader.
     pub(super) async fn start_fleet(&mut self) -> Result<()> {
         self.narrator.begin("starting the fleet");
         let operator = self.state.path("operator");
@@ -70,7 +69,7 @@ impl Story<'_> {
                  get only the public key. The demo also saves the private key in recovery.key.")?;
         }
         let recovery = self.recovery_public()?;
-        // Kept before it is started: an interruption stops what it finds here.
+        // Store the fleet before starting it, so that an interrupt can stop its processes.
         self.fleet =
             Some(Fleet::prepare(self.context, &self.state, &self.pki, &recovery, &self.exe)?);
         let fleet = self.fleet()?;
@@ -91,7 +90,7 @@ impl Story<'_> {
         })
     }
 
-    /// A name for the next cluster that no cluster of this fleet has had.
+    /// Returns a cluster name that this fleet has not used yet.
     pub(super) fn next_cluster_name(&mut self, base: &str) -> Result<String> {
         self.state.saved.stories += 1;
         self.state.save()?;
@@ -101,7 +100,8 @@ impl Story<'_> {
         })
     }
 
-    /// Makes an agent's keys, registers the cluster, gives the agent its certificate and config.
+    /// Generates the agent's keys, registers the cluster, and writes the agent's certificate and
+    /// config.
     pub(super) async fn enrol(&mut self, name: &str, keys: &[&str]) -> Result<()> {
         self.narrator.begin("enrolling the cluster");
         self.state.destroy("agent")?;
@@ -129,8 +129,8 @@ impl Story<'_> {
         let tls = self.pki.issue(&format!("agent-{name}"), &identity)?;
         let socket = self.socket_path()?;
         let source = self.state.path("source");
-        // The leader first: the story's hardest case is that the coordinator that takes an upload
-        // is the one that is killed.
+        // List the leader first, to exercise the hardest case: killing the coordinator that
+        // receives the upload.
         let (leader, _) = self.fleet()?.leader().await?;
         let agent_config = configs::agent(&self.state, leader, name, &tls, &socket, &source, keys)?;
         self.cluster = Cluster { name: name.to_owned(), id, agent_config, socket };
@@ -138,7 +138,7 @@ impl Story<'_> {
             .detail(&format!("Registered cluster {name} with the signing key of its agent."))
     }
 
-    /// Goes on with the cluster that was enrolled at an earlier start.
+    /// Resumes with the cluster that an earlier run enrolled.
     pub(super) fn resume_cluster(&mut self, name: &str) -> Result<()> {
         let agent_config = self.state.path("agent").join("agent.toml");
         let socket = self.socket_path()?;
@@ -146,8 +146,8 @@ impl Story<'_> {
         Ok(())
     }
 
-    /// Beside the agent's files where the path is short enough for a socket. It is the same at
-    /// every start: it stands in the agent's config.
+    /// Returns the agent's socket path: in the agent's directory if short enough, otherwise in a
+    /// temporary directory. It must be stable across runs because it is in the agent's config.
     fn socket_path(&self) -> Result<PathBuf> {
         let usual = self.state.path("agent").join("agent.sock");
         if usual.as_os_str().len() <= SOCKET_PATH_MAX {
@@ -158,7 +158,7 @@ impl Story<'_> {
         Ok(directory.join("agent.sock"))
     }
 
-    /// Starts the agent's process and waits until it answers.
+    /// Starts the agent process and waits until it has a session.
     pub(super) async fn start_agent(&mut self) -> Result<()> {
         let arguments = ["--log", "json", "agent", "run", "--stop-with-stdin", "--config"];
         let mut arguments: Vec<OsString> = arguments.map(Into::into).to_vec();
@@ -171,13 +171,13 @@ impl Story<'_> {
             let Ok(channel) = proto::channel::unix_channel(&socket).await else { return Ok(None) };
             let mut client = proto::v1::local_agent_client::LocalAgentClient::new(channel);
             let answer = client.get_agent_status(proto::v1::GetAgentStatusRequest {}).await;
-            // Epoch 0: it has no session with the fleet yet.
+            // Epoch 0 means that the agent has no session yet.
             Ok(answer.ok().filter(|answer| answer.get_ref().epoch > 0).map(|_| ()))
         })
         .await
     }
 
-    /// Stops the agent's process.
+    /// Stops the agent process, if it is running.
     pub(super) async fn stop_agent(&mut self) -> Result<()> {
         match self.agent.take() {
             Some(agent) => agent.stop().await,
@@ -185,13 +185,13 @@ impl Story<'_> {
         }
     }
 
-    /// `backup now`, to its acknowledgement.
+    /// Runs `backup now` and waits for the acknowledgment.
     pub(super) async fn backup(&self) -> Result<Point> {
         let answer = self.runner.run(self.backup_arguments(&[])).await?;
         Point::read(&answer)
     }
 
-    /// The words of `backup now` for the story's agent.
+    /// Returns the `backup now` arguments for the demo's agent.
     pub(super) fn backup_arguments(&self, more: &[&str]) -> Vec<OsString> {
         let mut arguments: Vec<OsString> = vec!["backup".into(), "now".into(), "--config".into()];
         arguments.push(self.cluster.agent_config.clone().into_os_string());
@@ -199,7 +199,7 @@ impl Story<'_> {
         arguments
     }
 
-    /// Restores and compares with what it should be; says nothing.
+    /// Restores and compares the result with `expected`, without reporting progress.
     pub(super) async fn restore(
         &self,
         selection: &[&OsStr],
@@ -211,7 +211,6 @@ impl Story<'_> {
         require_equal(expected, to)
     }
 
-    /// Runs `restore`.
     pub(super) async fn run_restore(
         &self,
         selection: &[&OsStr],
@@ -231,7 +230,7 @@ impl Story<'_> {
         self.runner.run(arguments).await
     }
 
-    /// Exports a point to a file.
+    /// Exports a backup to a file.
     pub(super) async fn export(&mut self, point: &Point) -> Result<PathBuf> {
         self.narrator.begin("exporting the newest point");
         let file = self.state.path("exports").join(format!("{}.strongroom", point.name));
@@ -255,7 +254,7 @@ impl Story<'_> {
 }
 
 impl Point {
-    /// Reads what `backup now` printed.
+    /// Parses the JSON output of `backup now`.
     pub(super) fn read(answer: &Value) -> Result<Self> {
         let flag = |name: &str| answer.get(name).and_then(Value::as_bool).unwrap_or(false);
         let number = |name: &str| answer.get(name).and_then(Value::as_u64).unwrap_or(0);
@@ -273,14 +272,14 @@ impl Point {
     }
 }
 
-/// A text of a verb's answer.
+/// Returns a string field of a command's JSON output.
 fn text_of(answer: &Value, name: &str) -> Result<String> {
     answer.get(name).and_then(Value::as_str).map(str::to_owned).ok_or_else(|| {
         CliError::new(Code::Internal, format!("the command's output has no field {name:?}"))
     })
 }
 
-/// Fails with the first differences, if there are any.
+/// Fails with the first few differences if the tree at `found` differs from `expected`.
 pub(super) fn require_equal(expected: &Tree, found: &Path) -> Result<()> {
     let differences = expected.differences(&Tree::read(found)?);
     if differences.is_empty() {

@@ -1,5 +1,5 @@
-//! What the story is told with: the state directory, the processes, and who tells. The steps
-//! themselves are in `steps`, `failover` and `loss`; their order is `once`'s and `tour`'s.
+//! The state of a demo run: its directory, processes and progress reporter. Sibling modules
+//! implement the steps, and `once` and `tour` define their order.
 
 use std::path::{Path, PathBuf};
 
@@ -16,7 +16,7 @@ use super::state::State;
 use crate::context::Context;
 use crate::error::{CliError, Result};
 
-/// The story under way.
+/// A demo run in progress.
 pub(super) struct Story<'a> {
     pub(super) context: &'a Context,
     pub(super) narrator: Narrator<'a>,
@@ -26,20 +26,18 @@ pub(super) struct Story<'a> {
     pub(super) runner: Runner,
     pub(super) fleet: Option<Fleet>,
     pub(super) agent: Option<Server>,
-    /// The cluster it is about.
+    /// The cluster that is currently being backed up.
     pub(super) cluster: Cluster,
 }
 
-/// The workload cluster of the story.
+/// The demo's workload cluster.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Cluster {
-    /// Its name in the fleet.
     pub(super) name: String,
-    /// Its id.
     pub(super) id: String,
-    /// Its agent's config file.
+    /// Path of the agent's config file.
     pub(super) agent_config: PathBuf,
-    /// Where its agent listens.
+    /// Path of the agent's Unix socket.
     pub(super) socket: PathBuf,
 }
 
@@ -51,11 +49,7 @@ struct Summary<'s> {
 }
 
 impl<'a> Story<'a> {
-    /// Opens or makes the state directory, with the ports that people know if they are free and
-    /// this is the tour.
-    ///
-    /// # Errors
-    /// When it cannot be used.
+    /// Opens or creates the state directory. The tour uses the default ports if they are free.
     pub(super) fn open(data: &Path, is_tour: bool, context: &'a Context) -> Result<Self> {
         let exe = std::env::current_exe().map_err(|error| {
             CliError::new(Code::Internal, format!("cannot locate the strongroom binary: {error}"))
@@ -75,20 +69,14 @@ impl<'a> Story<'a> {
         })
     }
 
-    /// The coordinators, once they were started.
-    ///
-    /// # Errors
-    /// When a step comes before the fleet, which only a fault of ours can do.
+    /// Returns the coordinators. Calling this before they are started is an internal error.
     pub(super) fn fleet(&mut self) -> Result<&mut Fleet> {
         self.fleet
             .as_mut()
             .ok_or_else(|| CliError::new(Code::Internal, "the coordinators have not been started"))
     }
 
-    /// Names the step in a failure and where the logs are.
-    ///
-    /// # Errors
-    /// The failure that was handed in.
+    /// Adds the current step and the log location to an error.
     pub(super) fn explain(&self, told: Result<()>) -> Result<()> {
         told.map_err(|error| {
             let remedy = format!(
@@ -99,10 +87,7 @@ impl<'a> Story<'a> {
         })
     }
 
-    /// Stops all processes, gracefully.
-    ///
-    /// # Errors
-    /// When one had to be killed.
+    /// Gracefully stops all processes. Fails if one had to be killed.
     pub(super) async fn stop_all(&mut self) -> Result<()> {
         let agent = match self.agent.take() {
             Some(agent) => agent.stop().await,
@@ -116,17 +101,11 @@ impl<'a> Story<'a> {
     }
 
     /// Removes the state directory.
-    ///
-    /// # Errors
-    /// When something in it cannot be removed.
     pub(super) fn remove(&self) -> Result<()> {
         self.state.remove()
     }
 
-    /// The last words.
-    ///
-    /// # Errors
-    /// When standard output is gone.
+    /// Prints the final summary.
     pub(super) fn finish(&self, job: &Job) -> Result<()> {
         if self.context.screen.is_json() {
             return self.context.screen.json(&Summary {

@@ -1,5 +1,5 @@
-//! `dev` for people: the story on the example cluster, then a fleet to try things on until Ctrl-C.
-//! A second start finds the story told and goes straight to the fleet.
+//! The interactive `dev` tour: runs the demo on the example cluster, then keeps the fleet running
+//! for experiments until Ctrl-C. Later runs skip the tour and only start the fleet.
 
 use std::ffi::OsStr;
 use std::path::Path;
@@ -17,17 +17,17 @@ use crate::output::count;
 use crate::output::quoted;
 use proto_types::Code;
 
-/// How often it is looked whether all processes still run.
+/// Interval between checks that all processes are still running.
 const WATCH_EVERY: Duration = Duration::from_millis(500);
 
-/// The first lines, for who has never heard of it.
+/// Introduction for first-time users.
 const ABOUT: &str = "\
 strongroom makes encrypted backups of Kubernetes configuration and secrets.
 This tour backs up example files, breaks things, and restores them. Everything
 runs on this machine, and it takes about a minute.
 ";
 
-/// Tells the story, once per state directory, and runs the fleet until `interrupted`.
+/// Runs the tour once per state directory, then keeps the fleet running until `interrupted`.
 pub(super) async fn tell(story: &mut Story<'_>, interrupted: &CancellationToken) -> Result<()> {
     if !story.context.screen.is_json() {
         story.context.screen.line(ABOUT)?;
@@ -81,7 +81,7 @@ impl Story<'_> {
         self.rebuild(&name, &first).await
     }
 
-    /// Which bundles the first point consists of.
+    /// Reports the bundles that the first backup consists of.
     async fn show_parts(&mut self, point: &Point) -> Result<()> {
         let shown = self.runner.run(["backup", "show", &point.name]).await?;
         let bundles = shown.get("bundles").and_then(|bundles| bundles.as_array());
@@ -97,7 +97,7 @@ impl Story<'_> {
         ))
     }
 
-    /// Changes a Secret for the worse, and backs that up.
+    /// Simulates an accidental change to a Secret and backs it up.
     async fn change_the_secret(&mut self, source: &Path) -> Result<()> {
         self.narrator.begin("changing a Secret");
         let path = source.join(examples::SECRET);
@@ -113,7 +113,7 @@ impl Story<'_> {
         ))
     }
 
-    /// Restores that one Secret as it was before, into the running cluster, and backs it up.
+    /// Restores the earlier version of that Secret into the running cluster, then takes a backup.
     async fn bring_one_secret_back(
         &mut self,
         first: &Point,
@@ -147,7 +147,7 @@ impl Story<'_> {
                 format!("{} {} after its restore", difference.path, difference.what),
             ));
         }
-        // Its directory was written to, which changes that directory's time and nothing else.
+        // The restore also changes the mtime of the parent directory.
         let parent = secret.parent().unwrap_or(secret).to_string_lossy().into_owned();
         let others = changed.differences(&after);
         let touched =
@@ -167,7 +167,8 @@ impl Story<'_> {
         Ok(point)
     }
 
-    /// Starts the fleet again and enrols the rebuilt cluster, so that there is something to try.
+    /// Restarts the fleet and enrolls the rebuilt cluster, so that the user has a live cluster to
+    /// try.
     async fn rebuild(&mut self, lost: &str, first: &Point) -> Result<()> {
         self.narrator.begin("going on with a rebuilt cluster");
         self.fleet()?.start_all().await?;
@@ -186,7 +187,7 @@ impl Story<'_> {
         ))
     }
 
-    /// Where everything listens, and what to try.
+    /// Prints the listen addresses and suggested commands.
     fn print_places(&self) -> Result<()> {
         let screen = &self.context.screen;
         if screen.is_json() {
@@ -217,7 +218,7 @@ impl Story<'_> {
         screen.text(&text)
     }
 
-    /// What this program is called, and its directory where a shell does not look for it there.
+    /// Returns the program name, and its directory if `PATH` does not resolve to this binary.
     fn program(&self) -> (String, Option<String>) {
         let name = self.exe.file_name().unwrap_or_default();
         let path = std::env::var_os("PATH").unwrap_or_default();
@@ -227,7 +228,7 @@ impl Story<'_> {
         (quoted(&name.to_string_lossy()), directory.map(|at| at.to_string_lossy().into_owned()))
     }
 
-    /// Verbs with their arguments, as they are typed in the state directory.
+    /// Returns the suggested commands, to be run in the state directory.
     fn commands(&self) -> Vec<String> {
         let mut commands: Vec<String> =
             ["status", "backup list", "backup now --config agent/agent.toml"]
@@ -246,7 +247,7 @@ impl Story<'_> {
         commands
     }
 
-    /// Watches all processes until it is told to end.
+    /// Monitors all processes until `interrupted`.
     async fn run_until(&mut self, interrupted: &CancellationToken) -> Result<()> {
         let mut looks = tokio::time::interval(WATCH_EVERY);
         loop {

@@ -1,5 +1,4 @@
-//! Waits for facts, with a deadline. Nothing here sleeps for a guessed time: each look asks for
-//! the fact itself.
+//! Polls for a condition with a timeout, instead of sleeping for a fixed time.
 
 use std::time::Duration;
 
@@ -8,13 +7,11 @@ use tokio::time::MissedTickBehavior;
 
 use crate::error::{CliError, Result};
 
-/// Between two looks. Short, because a look is a local call or a read of a few lines.
+/// Short, because each poll is a local call or reads a few lines.
 const LOOK_EVERY: Duration = Duration::from_millis(25);
 
-/// Looks until `look` finds what it looks for.
-///
-/// # Errors
-/// `DEADLINE_EXCEEDED` naming the fact; or at once, what `look` itself fails with.
+/// Polls `look` until it returns a value or fails. On a timeout, returns `DEADLINE_EXCEEDED` with
+/// the description `fact`.
 pub(super) async fn until<T, F>(fact: &str, deadline: Duration, mut look: F) -> Result<T>
 where
     F: AsyncFnMut() -> Result<Option<T>>,

@@ -1,7 +1,7 @@
-//! Adds color to text on its way to a terminal.
+//! Adds color to terminal output.
 //!
-//! The text has already been escaped, and only the fixed styles below are inserted, so backed-up data cannot
-//! control the terminal.
+//! The text has already been escaped, and only the fixed styles below are inserted, so backed-up
+//! data cannot control the terminal.
 
 use std::io::IsTerminal;
 

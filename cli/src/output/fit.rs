@@ -1,22 +1,23 @@
-//! Tables on a terminal that is too narrow for them. Nothing is left out, and a command is never broken: pasted, its
-//! first line would run alone. Pure.
+//! Fits tables to a narrow terminal without dropping content. Commands are never wrapped, because
+//! the first line would run alone when pasted. This module does no I/O.
 
 use comfy_table::{ColumnConstraint, Table, Width, presets};
 
 use super::lines;
 
-/// Between two columns.
+/// Spaces between columns.
 const GAP: usize = 2;
-/// A cell up to this long stays on one line, as `72.0 MiB`.
+/// Cells up to this length, such as `72.0 MiB`, are never wrapped.
 const SHORT: usize = 10;
-/// A cell of so many words is a sentence.
+/// Minimum number of words for a cell to count as a sentence.
 const SENTENCE_WORDS: usize = 6;
-/// No sentence is read in a narrower column.
+/// Minimum width of a column that contains sentences.
 const SENTENCE_MIN: usize = 30;
-/// Parts of a longer table would be too far apart.
+/// Maximum number of rows for splitting a table by columns. With more, the parts would be too far
+/// apart.
 const PARTED_ROWS_MAX: usize = 50;
 
-/// The head, then the rows; all equally long.
+/// The header followed by the rows, all with the same number of cells.
 type Cells = [Vec<String>];
 
 /// Lays out a table for a terminal that is `room` columns wide, or with one line per row. `details` has the lines to
@@ -72,7 +73,7 @@ fn longest_word(cell: &str) -> usize {
     cell.split(' ').map(|word| word.chars().count()).max().unwrap_or(0)
 }
 
-/// Column widths that fit when the widest columns wrap at spaces.
+/// Returns column widths that fit after wrapping the widest columns at spaces, if possible.
 fn narrowed(cells: &Cells, widths: &[usize], room: usize) -> Option<Vec<usize>> {
     let least = |cell: &String| match cell.chars().count() {
         length if length <= SHORT || is_command(cell) => length,
@@ -95,7 +96,8 @@ fn in_widths(mut table: Table, widths: &[usize]) -> String {
     lines(&table)
 }
 
-/// As several below each other, each with the first column, where that tells the rows apart.
+/// Splits the table into stacked tables that each repeat the first column. Requires that column to
+/// be unique.
 fn in_parts(cells: &Cells, widths: &[usize], room: usize) -> Option<String> {
     let names: std::collections::BTreeSet<&String> = cells.iter().map(|row| &row[0]).collect();
     if names.len() < cells.len() {
@@ -115,7 +117,8 @@ fn in_parts(cells: &Cells, widths: &[usize], room: usize) -> Option<String> {
     Some(parts.iter().map(|part| lines(&made(cells, part))).collect::<Vec<_>>().join("\n"))
 }
 
-/// Each row by itself, with a line for each cell. What cannot be broken runs on, and can be copied.
+/// Renders each row as a card with one line per cell. Unbreakable text overflows, so that it can be
+/// copied.
 fn cards(cells: &Cells, details: &[String], room: usize) -> String {
     let head = &cells[0];
     let label = head.iter().map(|name| name.chars().count()).max().unwrap_or(0);

@@ -1,4 +1,4 @@
-//! `strongroom version`, `completion` and `manual`: what the program tells of itself. None asks a fleet.
+//! `strongroom version`, `completion` and `manual`. None of them contacts a fleet.
 
 use std::path::{Path, PathBuf};
 
@@ -61,7 +61,7 @@ pub struct ManualArgs {
 struct VersionView {
     version: &'static str,
     commit: Option<&'static str>,
-    /// The newest that a coordinator of this program can apply.
+    /// The highest feature level that this binary supports.
     level: Level,
 }
 
@@ -92,9 +92,10 @@ pub(crate) fn manual(arguments: &ManualArgs, context: &Context) -> Result<()> {
     })
 }
 
-/// One for a verb, and one for each below it.
+/// Writes the manual page of a command and, recursively, of its subcommands.
 fn write_pages(verb: &Command, out: &Path, pages: &mut Vec<PathBuf>) -> Result<()> {
-    // As `--help` has them: the library's synopsis leaves values out, and it runs the lines of a table together.
+    // Use the usage and notes from `--help`. `clap_mangen` omits values from the synopsis and
+    // reflows tables.
     let usage = verb.clone().render_usage().to_string().replacen("Usage: ", "", 1);
     let mut end = Roff::new();
     if let Some(notes) = verb.get_after_help() {
@@ -107,7 +108,7 @@ fn write_pages(verb: &Command, out: &Path, pages: &mut Vec<PathBuf>) -> Result<(
     let more = "strongroom(1), and docs/reference/commands.md in /usr/share/doc/strongroom";
     end.control("SH", ["SEE ALSO"]).text([roman(more)]);
     let page = Man::new(verb.clone().override_usage(usage).after_help(Resettable::Reset))
-        // The same bytes on each day; an empty word would be no word.
+        // A blank date keeps the output reproducible. An empty string would drop the field.
         .date(" ")
         .source(format!("strongroom {VERSION}"))
         .manual("strongroom manual");

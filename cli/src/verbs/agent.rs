@@ -1,4 +1,4 @@
-//! `strongroom agent`: makes an agent's keys and runs it.
+//! `strongroom agent`: generates an agent's keys, enrolls it and runs it.
 
 mod rbac;
 
@@ -82,7 +82,7 @@ pub struct TokenText {
     token_file: Option<PathBuf>,
 }
 
-/// The token is a secret.
+/// Omits the token, which is a secret.
 impl std::fmt::Debug for TokenText {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("TokenText").finish_non_exhaustive()
@@ -90,10 +90,7 @@ impl std::fmt::Debug for TokenText {
 }
 
 impl TokenText {
-    /// The text.
-    ///
-    /// # Errors
-    /// When none is given, or the file cannot be read.
+    /// Returns the token from the argument or the token file.
     pub fn read(&self) -> Result<Zeroizing<String>> {
         match (&self.token, &self.token_file) {
             (Some(text), _) => Ok(Zeroizing::new(text.clone())),

@@ -1,4 +1,5 @@
-//! What the verbs on snapshot files of Vault and Consul share: the file read to its end, and what is said of every one.
+//! Shared code for the commands that read Vault and Consul snapshot files: validation and the
+//! common summary.
 
 use std::path::Path;
 
@@ -11,7 +12,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::when;
 
-/// What is wrong with a file.
+/// Returns a function that converts a flaw in the file at `path` into an error.
 pub(super) fn flawed(path: &Path) -> impl Fn(Flaw) -> CliError {
     move |flaw| {
         CliError::new(flaw.code(), format!("{}: {flaw}", shown::path(path)))
@@ -23,21 +24,21 @@ pub(super) fn open(path: &Path) -> Result<Snapshot> {
     agent::archives::open_file(path).map_err(flawed(path))
 }
 
-/// Whether a name is this one, or beneath it as beneath a folder.
+/// Returns whether `name` equals `folder` or is a path below it.
 pub(super) fn is_within(name: &[u8], folder: &str) -> bool {
     let folder = folder.trim_matches('/').as_bytes();
     folder.is_empty()
         || name.strip_prefix(folder).is_some_and(|rest| matches!(rest, [] | [b'/', ..]))
 }
 
-/// A snapshot that is whole.
+/// Summary of an intact snapshot.
 #[derive(Serialize)]
 pub(super) struct ArchiveView<'a> {
     file: String,
     product: Product,
     index: u64,
     term: u64,
-    /// By the server's clock.
+    /// Snapshot time according to the server's clock.
     taken: String,
     #[serde(skip)]
     taken_at: LogTime,
@@ -63,7 +64,7 @@ impl<'a> ArchiveView<'a> {
         }
     }
 
-    /// For a sheet.
+    /// Returns the summary as pairs of label and text.
     pub(super) fn rows(&self, context: &Context) -> Vec<(&'static str, String)> {
         let Self { file, index, term, .. } = self;
         let (taken, product) =
@@ -79,7 +80,7 @@ impl<'a> ArchiveView<'a> {
     }
 }
 
-/// Labels with their sentences.
+/// Formats pairs of label and text with aligned labels.
 pub(super) fn sheet(rows: &[(&str, String)]) -> String {
     let rows: Vec<(&str, &str)> =
         rows.iter().map(|(label, text)| (*label, text.as_str())).collect();

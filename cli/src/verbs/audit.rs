@@ -1,4 +1,4 @@
-//! `strongroom audit`: who did, or was refused, what; and whether that is still what was written.
+//! `strongroom audit`: lists, verifies and exports the audit log.
 
 mod file;
 
@@ -22,9 +22,9 @@ use crate::output::count;
 use crate::views::{EntryView, PlaceView, entry_rows};
 use crate::when::Sense;
 
-/// Verifying reads the whole log of every coordinator.
+/// Long, because verification reads the entire log on every coordinator.
 const VERIFY_TIMEOUT: Duration = Duration::from_secs(30 * 60);
-/// A coordinator that sends nothing for so long is given up.
+/// Idle timeout for the export stream.
 const SILENCE_MAX: Duration = Duration::from_secs(60);
 
 /// Commands for the audit log.
@@ -137,16 +137,16 @@ struct NodeAuditView {
 
 #[derive(Debug, Serialize)]
 struct VerifiedView {
-    /// `good`: whatever was read hangs together. Anything else is an error.
+    /// Always `good`, meaning that the hash chain is consistent. Other outcomes are errors.
     verdict: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     file: Option<PathBuf>,
     head: PlaceView,
-    /// Entries that a snapshot lacks.
+    /// Number of entries missing from a snapshot.
     missing: u64,
     #[serde(skip_serializing_if = "Vec::is_empty")]
     nodes: Vec<NodeAuditView>,
-    /// The last entry of the file from which the log goes on.
+    /// The last entry of the earlier file that the log continues.
     #[serde(skip_serializing_if = "Option::is_none")]
     continues: Option<PlaceView>,
 }
@@ -444,7 +444,7 @@ fn describe(view: &VerifiedView) -> String {
 
 async fn export(arguments: &ExportArgs, context: &Context) -> Result<()> {
     let out = &arguments.to.path();
-    // Before it becomes an act.
+    // Check first, because the export request is recorded as an audit event.
     file::refuse_existing(out)?;
     let (_, client) = operator::connect(context)?;
     let mut stream = client

@@ -1,4 +1,4 @@
-//! `strongroom backup`: making, listing, inspecting and exporting recovery points.
+//! `strongroom backup`: creates, lists, inspects and exports backups.
 
 pub mod diff;
 pub mod history;
@@ -159,7 +159,7 @@ async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
         false => point_rows(points, context.now.time_zone(), context.log_now()),
     };
     show_with_warnings(&context.screen, &points, table, revoked_line(&revoked).as_slice())?;
-    // The newest rows are the first to scroll away.
+    // Repeat this at the end, because the newest rows scroll away first.
     let mut seen = BTreeSet::new();
     let newest = points.iter().filter(|point| seen.insert(&point.cluster));
     let bad: Vec<String> =
@@ -175,11 +175,11 @@ async fn list(arguments: ListArgs, context: &Context) -> Result<()> {
 
 struct Listed {
     points: Vec<v1::Point>,
-    /// Clusters that get no new ones.
+    /// Revoked clusters, which can no longer commit backups.
     revoked: Vec<String>,
 }
 
-/// Recovery points, newest first; of all clusters where none is named.
+/// Returns the backups of `cluster`, newest first. An empty name selects all clusters.
 pub(crate) async fn points(
     client: &FleetClient,
     cluster: &str,
@@ -191,8 +191,8 @@ pub(crate) async fn points(
     Ok(listed(client, request, None, limit).await?.points)
 }
 
-/// The same, with the clusters that are revoked. `names` are the clusters that the selector matches: an older
-/// coordinator ignores the selector in the request.
+/// Lists backups and revoked clusters. `names` are the clusters that the selector matches, and are
+/// needed because older coordinators ignore the selector in the request.
 async fn listed(
     client: &FleetClient,
     mut request: v1::ListPointsRequest,
@@ -219,7 +219,7 @@ async fn listed(
             break;
         }
         request.page_token = page.next_page_token;
-        // Full pages if rows may be dropped here.
+        // Request full pages if rows may be filtered out here.
         request.page_size = if names.is_some() { 0 } else { left };
     }
     Ok(listed)

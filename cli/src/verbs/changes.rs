@@ -1,5 +1,5 @@
-//! `strongroom changes`: what changed in many clusters since a moment. Each cluster is read on its own; `view` puts
-//! together what belongs together.
+//! `strongroom changes`: shows the changes in one or more clusters since a point in time. Each
+//! cluster is read separately, and `view` groups related changes.
 
 mod view;
 
@@ -23,9 +23,9 @@ use crate::selector::{Selector, SelectorArgs, unknown_cluster};
 use crate::when::Sense;
 use view::ChangesView;
 
-/// Clusters that are read at the same time, each with some requests of its own.
+/// Number of clusters read concurrently. Each issues several requests.
 const CLUSTERS_AT_ONCE: usize = 4;
-/// Clusters that an error names.
+/// Maximum number of clusters named in an error.
 const NAMED_MAX: usize = 10;
 
 /// Arguments of `changes`.
@@ -63,7 +63,7 @@ pub struct ChangesArgs {
     keys: SeveralKeyArgs,
 }
 
-/// What is asked of each cluster.
+/// The query that is run for each cluster.
 struct Question<'a> {
     fleet: &'a Fleet,
     keys: &'a [PointKey],
@@ -74,23 +74,24 @@ struct Question<'a> {
     is_full: bool,
 }
 
-/// What one cluster answered.
+/// The changes found in one cluster.
 struct Answer {
-    /// With the steps of the time that was asked for, and no others.
+    /// Contains only the steps in the requested time range.
     timeline: Timeline,
-    /// Of each pair of each step.
+    /// The diff of each pair in each timeline step.
     told: Vec<Vec<Told>>,
-    /// When its newest point was committed.
+    /// Commit time of the cluster's latest backup.
     newest: LogTime,
     unread: Unread,
-    /// Points that went while they were read.
+    /// Backups that were pruned while being read.
     removed: Vec<Sequence>,
     is_origin_proven: bool,
-    /// Whether it has or had any item that was asked for.
+    /// Whether the cluster has or had any requested item.
     has_any: bool,
-    /// The `-n` values that match an item that it has or had.
+    /// The `-n` values that match a current or former item.
     namespaces: BTreeSet<String>,
-    /// Its sources that are servers with a state, which a point that is made for a change takes over unread.
+    /// Sources that are stateful servers. A change-triggered backup carries them over without
+    /// reading them.
     servers: Vec<String>,
 }
 
@@ -136,7 +137,7 @@ pub(crate) async fn run(arguments: &ChangesArgs, context: &Context) -> Result<()
     verdict(&answers)
 }
 
-/// The clusters that are asked for; never none.
+/// Returns the selected clusters. Fails if there are none.
 fn chosen(
     arguments: &ChangesArgs,
     labels: &Selector,
@@ -155,7 +156,7 @@ fn chosen(
 }
 
 impl Question<'_> {
-    /// None of a cluster that has no point yet.
+    /// Returns `None` if the cluster has no backup yet.
     async fn ask(&self, cluster: &v1::Cluster, context: &Context) -> Result<Option<Answer>> {
         if cluster.head_sequence == 0 {
             return Ok(None);
@@ -171,7 +172,7 @@ impl Question<'_> {
     async fn read(&self, past: &Past) -> Result<Answer> {
         let is_later =
             |info: &&PointInfo| self.until.is_some_and(|until| info.committed_ms > until);
-        // The first one after the end closes a gap, if there is one.
+        // Include the first backup after the range, which closes a gap if there is one.
         let points =
             &past.points[past.points.iter().take_while(is_later).count().saturating_sub(1)..];
         let reader = past.reader(self.keys);
@@ -220,7 +221,8 @@ impl Question<'_> {
     }
 }
 
-/// An error unless all of every cluster was read: that of the clusters where all failed alike.
+/// Fails unless every cluster was read fully. If all clusters failed with the same code, the error
+/// uses it.
 fn verdict(answers: &[(&str, Result<Option<Answer>>)]) -> Result<()> {
     let is_whole = |answer: &Option<Answer>| answer.as_ref().is_none_or(|of| of.unread.is_empty());
     let lacking = answers.iter().filter(|(_, answer)| !answer.as_ref().is_ok_and(is_whole));

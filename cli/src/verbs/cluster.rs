@@ -1,4 +1,4 @@
-//! `strongroom cluster`: which workload clusters the fleet protects.
+//! `strongroom cluster`: manages the clusters that the fleet backs up.
 
 mod enrol;
 mod enrol_file;
@@ -137,7 +137,7 @@ fn label(text: &str) -> std::result::Result<(String, String), String> {
     }
 }
 
-/// All that were given. One that stands twice would lose a value.
+/// Collects labels into a map. Rejects a duplicate key, which would lose a value.
 fn labels(given: Vec<(String, String)>) -> Result<BTreeMap<String, String>> {
     let mut labels = BTreeMap::new();
     for (key, value) in given {
@@ -198,7 +198,7 @@ async fn register(arguments: RegisterArgs, context: &Context) -> Result<()> {
             format!("the coordinator returned an invalid cluster ID: {error}"),
         )
     })?;
-    // The key that the person gave, not the one that the fleet says it was given.
+    // Pin the key that the user passed, not the one that the coordinator echoes.
     heads.pin(client.fleet(), id, &cluster.name, signing_key)?;
     heads.save()?;
     let view = ClusterView::from(&cluster);

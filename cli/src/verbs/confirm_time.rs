@@ -1,5 +1,5 @@
-//! `strongroom fleet confirm-time`: an admin says that the coordinators' clocks are right, and time
-//! that a jump froze goes on from what they say.
+//! `strongroom fleet confirm-time`: lets an admin confirm that the coordinators' clocks are
+//! correct, which resumes log time after a clock jump froze it.
 
 use proto::v1;
 use proto::v1::fleet_client::FleetClient;
@@ -13,11 +13,11 @@ use crate::when;
 
 #[derive(Debug, Serialize)]
 struct ConfirmedView {
-    /// Whether time was frozen.
+    /// Whether log time was frozen.
     was_frozen: bool,
-    /// Log time from which it goes on, RFC 3339.
+    /// The log time after the confirmation, in RFC 3339 format.
     log_time: String,
-    /// The same in milliseconds since 1970.
+    /// The same time in Unix milliseconds.
     log_time_ms: u64,
 }
 

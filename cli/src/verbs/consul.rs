@@ -1,4 +1,5 @@
-//! `strongroom consul`: a snapshot file of Consul, judged and read on this machine. Nobody is asked anything.
+//! `strongroom consul`: verifies and reads a local Consul snapshot file, without contacting any
+//! server.
 
 use std::borrow::Cow;
 use std::collections::BTreeMap;
@@ -75,7 +76,7 @@ struct KeyView {
     modify_index: u64,
     #[serde(skip_serializing_if = "Option::is_none")]
     value_base64: Option<String>,
-    /// Where it is text.
+    /// The value, if it is valid UTF-8.
     #[serde(skip_serializing_if = "Option::is_none")]
     value: Option<String>,
 }
@@ -102,11 +103,11 @@ struct ListView {
 struct VerifyView<'a> {
     #[serde(flatten)]
     archive: ArchiveView<'a>,
-    /// How many records have each type.
+    /// Number of records of each type.
     types: &'a BTreeMap<u8, u64>,
-    /// Whether a token that may do everything is in it.
+    /// Whether the snapshot contains a management token.
     has_management_token: bool,
-    /// Beneath which a Vault keeps its data.
+    /// Key prefixes under which a Vault stores its data.
     vaults: Vec<&'a str>,
 }
 

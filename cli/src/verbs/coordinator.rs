@@ -1,5 +1,5 @@
-//! `strongroom coordinator`: runs one member of the fleet, makes a host one, and what is done to one
-//! by hand.
+//! `strongroom coordinator`: runs a coordinator, joins it to a fleet, or manually recovers or moves
+//! it.
 
 mod join;
 mod recover;
@@ -42,7 +42,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// Whether it ends only when it is asked to.
+    /// Returns whether the command runs until it is stopped.
     #[must_use]
     pub const fn runs(&self) -> bool {
         match self {
@@ -74,7 +74,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
     }
 }
 
-/// Runs the coordinator that a config or the environment describes, until it is stopped.
+/// Runs the coordinator described by the config file and the environment until it is stopped.
 pub(crate) async fn start(arguments: &RunArgs, context: &Context) -> Result<()> {
     let variables = environment::settings()?;
     if arguments.config.is_none() && variables.is_empty() {

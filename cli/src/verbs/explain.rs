@@ -1,5 +1,5 @@
-//! `strongroom explain`: what a finding or an error code means, and what helps. It asks nobody, and needs no config: it is
-//! for whoever was woken by an alert.
+//! `strongroom explain`: describes a finding or error code and how to fix it. It works offline and
+//! without a config, so that it is usable during an incident.
 
 use std::cmp::Reverse;
 
@@ -63,7 +63,7 @@ struct OtherwiseView {
 struct CodeView {
     code: &'static str,
     exit_code: u8,
-    /// Whether the same may succeed later, although nobody changes anything.
+    /// Whether a retry may succeed without any change.
     retryable: bool,
     meaning: &'static str,
     remedy: &'static str,
@@ -97,7 +97,7 @@ impl ExplainView {
         Self { findings, codes }
     }
 
-    /// What a word names, however it was written or copied.
+    /// Keeps only the findings and codes that `word` names, after normalizing it.
     fn about(mut self, word: &str) -> Result<Self> {
         let name = plain_word(word);
         self.findings.retain(|finding| finding.kind == name);
@@ -191,7 +191,7 @@ impl CodeView {
     }
 }
 
-/// A code or kind as kinds are written; also out of `error[NOT_EQUAL]: `.
+/// Normalizes a code or kind to kebab case. Also accepts a pasted `error[NOT_EQUAL]: `.
 fn plain_word(word: &str) -> String {
     let word = word.trim().trim_start_matches("error[").trim_end_matches([':', ']']);
     word.to_ascii_lowercase().replace('_', "-")

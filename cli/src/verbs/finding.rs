@@ -1,4 +1,4 @@
-//! `strongroom finding`: what people should know of the fleet, and saying that it is dealt with.
+//! `strongroom finding`: lists and clears findings.
 
 use agent::shown::plain;
 use clap::{Args, Subcommand};
@@ -96,8 +96,8 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
 
 async fn clear(arguments: &ClearArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    // The fleet answers a clear with nothing, whether there was anything to clear or not. A
-    // confirmed read before it tells a mistyped kind from one that is dealt with.
+    // The clear request succeeds even if there is no such finding. Do a linearizable read first to
+    // catch a mistyped kind.
     let status = listing::status(&client, false).await?;
     let found = chosen(&status, arguments)?;
     let request = v1::ClearFindingRequest {
@@ -124,7 +124,7 @@ async fn clear(arguments: &ClearArgs, context: &Context) -> Result<()> {
     })
 }
 
-/// The finding that the arguments name; where there is none, what there is instead.
+/// Returns the finding that the arguments identify, or an error that lists the alternatives.
 fn chosen<'s>(status: &'s v1::GetStatusResponse, arguments: &ClearArgs) -> Result<&'s v1::Finding> {
     let (cluster_id, node_id) = scope(status, arguments)?;
     let of_kind: Vec<&v1::Finding> = status
@@ -158,7 +158,7 @@ fn chosen<'s>(status: &'s v1::GetStatusResponse, arguments: &ClearArgs) -> Resul
     }))
 }
 
-/// What a finding is of, as the fleet names it.
+/// Resolves the arguments to the cluster ID and node ID that a finding belongs to.
 fn scope(status: &v1::GetStatusResponse, arguments: &ClearArgs) -> Result<(bytes::Bytes, u64)> {
     if let Some(wanted) = &arguments.cluster {
         let clusters = status.clusters.iter().filter_map(|status| status.cluster.as_ref());
@@ -172,7 +172,7 @@ fn scope(status: &v1::GetStatusResponse, arguments: &ClearArgs) -> Result<(bytes
     if let Some(node) = named.next() {
         return Ok((bytes::Bytes::new(), node.node_id));
     }
-    // By its number also of a node that was removed: findings may outlive it.
+    // Accept the ID of a removed node, because its findings may outlive it.
     match wanted.parse::<u64>() {
         Ok(node_id) if node_id != 0 => Ok((bytes::Bytes::new(), node_id)),
         _ => {
@@ -233,10 +233,10 @@ mod tests {
             ("head-rolled-back", Some("harbour"), None, "", Ok(2)),
             ("disk-full", None, Some("2"), "", Ok(3)),
             ("disk-full", None, Some("two"), "", Ok(3)),
-            // A node that is gone, by its number.
+            // A removed node, by ID.
             ("disk-full", None, Some("7"), "", Ok(4)),
             ("clock-jumped", None, None, "", Ok(5)),
-            // One of a cluster or node is none of the fleet, and the other way round.
+            // Cluster and node findings are distinct from fleet findings.
             ("disk-full", None, None, "", Err((5, "the fleet has no finding \"disk-full\""))),
             ("clock-jumped", None, Some("1"), "", Err((5, "node 1 has no finding"))),
             ("head-rolled-back", Some("quay"), None, "", Err((5, "cluster quay has no finding"))),

@@ -1,4 +1,4 @@
-//! `strongroom fleet`: the fleet as a whole.
+//! `strongroom fleet`: initializes and manages the fleet.
 
 mod again;
 mod authority;
@@ -56,7 +56,7 @@ pub enum Verb {
 }
 
 impl Verb {
-    /// Whether it ends only when it is asked to.
+    /// Returns whether the command runs until it is stopped.
     #[must_use]
     pub const fn runs(&self) -> bool {
         match self {

@@ -1,6 +1,7 @@
-//! `strongroom key`: the fleet's recovery key. Made away from the coordinators, kept as shares, and
-//! needed only when a cluster or the whole fleet is gone. The key itself never goes to a coordinator:
-//! `rotate`, `attest` and `status` tell the fleet of it, or ask.
+//! `strongroom key`: manages the fleet's recovery key. The key is generated away from the
+//! coordinators, stored as shares, and needed only when a cluster or the whole fleet is lost. The
+//! private key is never sent to a coordinator: `rotate`, `attest` and `status` exchange only public
+//! information about it.
 
 mod attest;
 mod init;
@@ -23,7 +24,7 @@ pub use split::SplitArgs;
 pub use status::StatusArgs;
 pub use verify::VerifyArgs;
 
-/// Name of the public half.
+/// File name of the public recovery key.
 pub const RECOVERY_PUB: &str = "recovery.pub";
 
 /// Commands for keys.

@@ -1,4 +1,5 @@
-//! `strongroom neuvector`: an export of NeuVector, judged and read on this machine. Nobody is asked anything.
+//! `strongroom neuvector`: verifies and reads local NeuVector exports, without contacting any
+//! server.
 
 mod diff;
 mod read;
@@ -98,7 +99,7 @@ struct KeyArgs {
 }
 
 impl KeyArgs {
-    /// The exports in these files, and what opens them.
+    /// Reads the exports in `files` and the store Secrets that decrypt them.
     fn open<const N: usize>(&self, files: [&Path; N]) -> Result<([Export; N], Opener)> {
         let saved =
             files.into_iter().map(Saved::read).collect::<std::result::Result<Vec<_>, _>>()?;
@@ -116,7 +117,8 @@ impl KeyArgs {
     }
 }
 
-/// What says whether a key is at or beneath a name; refuses a name that none of these exports has.
+/// Returns a predicate for the keys at or below `name`. Fails if none of the exports has such a
+/// key.
 fn chooser(name: Option<&str>, exports: &[&Export]) -> Result<impl Fn(&str) -> bool + use<>> {
     let is_all = |name: &&str| endpoint::PREFIX.starts_with(name.trim_matches('/'));
     let name = name.filter(|name| !is_all(name));
@@ -135,7 +137,7 @@ fn chooser(name: Option<&str>, exports: &[&Export]) -> Result<impl Fn(&str) -> b
     }
 }
 
-/// Tells who reads an export that it is not all there.
+/// Warns if an export is incomplete.
 fn warn(export: &Export, file: &Path, context: &Context) {
     let lacking = export.lacking();
     if !lacking.is_empty() {

@@ -1,4 +1,4 @@
-//! `strongroom node`: who belongs to the coordinators, and looking after one of them.
+//! `strongroom node`: manages coordinator membership and scrubs coordinators.
 
 mod members;
 mod token;
@@ -86,7 +86,7 @@ pub struct ScrubArgs {
     pub node: Option<String>,
 }
 
-/// What one scrub found.
+/// The result of scrubbing one coordinator.
 #[derive(Debug, Serialize)]
 struct ScrubView {
     node_id: u64,
@@ -148,7 +148,7 @@ async fn chosen(
     }
 }
 
-/// The id of a coordinator by its id or name.
+/// Resolves a coordinator's name or ID to its node ID.
 fn named(status: &v1::GetStatusResponse, wanted: &str) -> Result<u64> {
     let mut matching = status
         .nodes

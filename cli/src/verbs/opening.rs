@@ -1,5 +1,5 @@
-//! Finding and opening a recovery point, as `restore` and the `backup` verbs need it: which point,
-//! from the fleet or a file, and the key.
+//! Locates a backup on the coordinators or in an export file and decrypts it, for `restore` and the
+//! `backup` commands. Also defines the key arguments that these commands share.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -65,19 +65,19 @@ pub struct RecoveryArgs {
     shares: ShareArgs,
 }
 
-/// A key that opens points, with what to do if it turns out to be the wrong one.
+/// A key that decrypts backups, and the remedy to show if it is the wrong one.
 pub(crate) struct PointKey {
     opener: Opener,
     remedy: Option<&'static str>,
 }
 
 impl RecoveryArgs {
-    /// Reads the recovery key.
+    /// Reads the recovery key, if one was given.
     pub(crate) fn read(&self) -> Result<Option<Recovery>> {
         Recovery::read(self.recovery_key.as_deref(), &self.shares)
     }
 
-    /// As [`RecoveryArgs::read`], where there must be one.
+    /// Like [`RecoveryArgs::read`], but fails if no key was given.
     pub(crate) fn require(&self) -> Result<Recovery> {
         self.read()?.ok_or_else(|| {
             CliError::usage("the recovery key is missing")
@@ -87,7 +87,7 @@ impl RecoveryArgs {
 }
 
 impl KeyArgs {
-    /// The options that give the same key to another verb.
+    /// Returns the arguments that pass the same key to another command.
     pub(crate) fn words(&self) -> Vec<String> {
         let OptionalKeyArgs { kek, recovery } = &self.key;
         let files = kek.iter().map(|file| ("--kek", file));
@@ -104,12 +104,12 @@ impl KeyArgs {
 }
 
 impl SeveralKeyArgs {
-    /// At least one.
+    /// Reads the keys. Fails if none was given.
     pub(crate) fn read(&self) -> Result<Vec<PointKey>> {
         Some(self.read_optional()?).filter(|keys| !keys.is_empty()).ok_or_else(no_key)
     }
 
-    /// Empty if no key was given.
+    /// Reads the keys. The result is empty if none was given.
     pub(crate) fn read_optional(&self) -> Result<Vec<PointKey>> {
         if self.kek.is_empty() {
             return Ok(self.recovery.read()?.into_iter().map(PointKey::from).collect());
@@ -145,7 +145,7 @@ impl PointKey {
         &self.opener
     }
 
-    /// An error of opening a point with this key, with advice that fits how it was given.
+    /// Converts a decryption error, adding a remedy that fits how the key was provided.
     pub(crate) fn explain(&self, error: PointError) -> CliError {
         let error = CliError::from(error);
         match self.remedy {
@@ -155,12 +155,12 @@ impl PointKey {
     }
 }
 
-/// Reads `CLUSTER@NUMBER`, for clap.
+/// Value parser for `CLUSTER@NUMBER`.
 pub(crate) fn point_name(text: &str) -> std::result::Result<PointName, String> {
     text.parse().map_err(|error: proto_types::PointNameError| error.to_string())
 }
 
-/// The error of looking for a point as of a moment, with that moment as it was understood.
+/// Rewrites a not-found error to include the requested point in time as it was interpreted.
 pub(crate) fn no_point(error: CliError, cluster: &str, at: Option<&Moment>) -> CliError {
     match at {
         Some(at) if error.code() == Code::PointNotFound => CliError::new(
@@ -171,24 +171,24 @@ pub(crate) fn no_point(error: CliError, cluster: &str, at: Option<&Moment>) -> C
     }
 }
 
-/// A point's sealed bytes, wherever they are, and what this machine remembers of clusters.
+/// A located backup that is not decrypted yet, and this machine's pins.
 pub(crate) struct Found {
-    /// The point.
+    /// Access to the backup's encrypted bundles.
     pub(crate) store: SharedStore,
-    /// Pins; of nothing, where there is no operator's directory.
+    /// The pins. Empty if there is no operator directory.
     pub(crate) heads: KnownHeads,
-    /// Whether it is an exported file, for which no coordinator is asked.
+    /// Whether the backup is an export file, which needs no coordinator.
     from_file: bool,
 }
 
-/// What is left to do with a file of which nothing can be used.
+/// Remedy for an export that is entirely unusable.
 const NO_COPY: &str = "use another copy of the file, or another backup";
-/// What to do with any other file.
+/// Remedy for a file that is not an export.
 const EXPORT: &str = "pass a file that `strongroom backup export` wrote";
-/// Items named in a sentence; of more it says how many there are.
+/// Maximum number of items named in an error. The rest are counted.
 const NAMED_MAX: usize = 20;
 
-/// Says what a damaged file no longer has of a point, if anything.
+/// Fails with a list of the lost items if the backup's file is damaged.
 pub(crate) fn require_whole(opened: &OpenedPoint) -> Result<()> {
     let lost = opened.lost();
     if lost.is_empty() {
@@ -210,7 +210,7 @@ pub(crate) fn require_whole(opened: &OpenedPoint) -> Result<()> {
     .with_remedy("look for the items in another copy of the file, or in another backup"))
 }
 
-/// Finds a point in the fleet.
+/// Locates a backup on the coordinators.
 pub(crate) async fn in_fleet(
     context: &Context,
     cluster: &str,
@@ -223,7 +223,7 @@ pub(crate) async fn in_fleet(
     Ok(Found { store, heads, from_file: false })
 }
 
-/// The same for a verb that only looks, by a client that it has.
+/// Locates a backup for inspection only, using an existing client.
 pub(crate) async fn to_look_at(
     context: &Context,
     client: Arc<FleetClient>,
@@ -235,7 +235,8 @@ pub(crate) async fn to_look_at(
     Ok(Found { store, heads, from_file: false })
 }
 
-/// Takes a point of the fleet to read it. It is given back by whoever reads it, and when the verb is interrupted.
+/// Takes a read lease on a backup. The caller must release it. It is also released if the command
+/// is interrupted.
 pub(crate) async fn reader(
     context: &Context,
     client: Arc<FleetClient>,
@@ -249,14 +250,14 @@ pub(crate) async fn reader(
     Ok(store)
 }
 
-/// Opens an exported file. No coordinator is asked; pins are used where the operator has some.
-/// Of a damaged one only what is whole, and only where `partial` says so.
+/// Opens an export file without contacting a coordinator, using the user's pins if there are any. A
+/// damaged file is accepted only with `partial`, and yields its intact parts.
 pub(crate) async fn in_file(
     context: &Context,
     file: &std::path::Path,
     partial: bool,
 ) -> Result<Found> {
-    // What is not there is told by whoever reads it.
+    // A missing file is reported when it is opened.
     if let Ok(kind) = file.metadata().map(|metadata| metadata.file_type())
         && !kind.is_file()
     {
@@ -270,7 +271,7 @@ pub(crate) async fn in_file(
         let words = format!("{} is {what}, not an export", shown::path(file));
         return Err(CliError::usage(words).with_remedy(how));
     }
-    // Without any operator's directory a file must still restore: that is what it is for.
+    // An export must be restorable without an operator directory.
     let operator = context.operator_dir().ok().filter(|dir| dir.join(operator::FILE).exists());
     let heads = match operator {
         Some(directory) => KnownHeads::load(&Operator::load(&directory)?.pins)?,
@@ -302,13 +303,13 @@ pub(crate) async fn in_file(
 }
 
 impl Found {
-    /// Opens the point and writes nothing down, not even that it was seen.
+    /// Decrypts the backup without saving pins.
     pub(crate) async fn look(mut self, key: &PointKey, context: &Context) -> Result<OpenedPoint> {
         self.unlock(key, context).await
     }
 
-    /// Opens the point. A KEK that is newer than the point opens it by way of the newest point, whose
-    /// key bundle remembers the KEKs before.
+    /// Decrypts the backup. A KEK that is newer than the backup works through the latest backup,
+    /// whose key bundle contains the earlier KEKs.
     async fn unlock(&mut self, key: &PointKey, context: &Context) -> Result<OpenedPoint> {
         let (opener, heads) = (key.opener(), &mut self.heads);
         let opened = OpenedPoint::open(self.store.clone(), opener, heads, &context.env).await;
@@ -328,7 +329,7 @@ impl Found {
         let store = newest.store;
         let opened = OpenedPoint::open(store.clone(), opener, heads, &context.env).await;
         store.end().await;
-        // It opens nothing: what was said of the point itself is what a person needs.
+        // The key does not decrypt the latest backup either, so report the original error.
         let Ok(newest) = opened else { return Err(key.explain(error)) };
         let opener = Opener::Keyring(newest.keyring().clone());
         OpenedPoint::open(self.store.clone(), &opener, heads, &context.env)
@@ -336,7 +337,8 @@ impl Found {
             .map_err(|error| key.explain(error))
     }
 
-    /// Opens the point with the one of several keys that is its own; else with each that may be a newer one.
+    /// Decrypts the backup with the matching key. If none matches, tries each key as a possibly
+    /// newer KEK.
     async fn unlock_any(&mut self, keys: &[PointKey], context: &Context) -> Result<OpenedPoint> {
         let mut tried = keys;
         if keys.len() > 1 {
@@ -362,12 +364,13 @@ impl Found {
         opened
     }
 
-    /// Opens the point and remembers it, if it is the newest, or that of a moment.
+    /// Decrypts the backup, and records it in the pins if it was selected as the latest or by time.
     pub(crate) async fn open(self, key: &PointKey, context: &Context) -> Result<OpenedPoint> {
         self.open_with_any(std::slice::from_ref(key), context).await
     }
 
-    /// The same with keys of which some may be other clusters'.
+    /// Decrypts the backup and updates the pins, given keys of which some may belong to other
+    /// clusters.
     pub(crate) async fn open_with_any(
         mut self,
         keys: &[PointKey],
@@ -381,7 +384,7 @@ impl Found {
         }
         let opened = opened?;
         match saved {
-            // A restore does not wait for a disk that this machine's notes are on.
+            // A failure to save the pins must not block a restore from a file.
             Err(error) if self.from_file => context.screen.warn(&error.to_string()),
             saved => saved?,
         }
@@ -389,24 +392,24 @@ impl Found {
     }
 }
 
-/// What can be believed of a point that was opened.
+/// The verification status of a decrypted backup.
 #[derive(Debug, Serialize)]
 pub(crate) struct TrustView {
-    /// `proven`, or `unproven` when its signer is not pinned here, or no more.
+    /// `proven`, or `unproven` if the signing key is not, or no longer, pinned on this machine.
     origin: &'static str,
-    /// Whether an operator here has put another key in the place of its signer.
+    /// Whether a user on this machine has replaced the pinned signing key.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     signer_replaced: bool,
-    /// Fingerprint of the key that signed it, to compare.
+    /// Fingerprint of the signing key, for the user to compare.
     signer: String,
-    /// `proven`, `unproven`, or none when not the newest point was asked for.
+    /// `proven`, `unproven`, or `None` if the latest backup was not requested.
     freshness: Option<&'static str>,
-    /// The newest point seen from here, when it is newer.
+    /// The latest sequence number seen on this machine, if it is newer than this backup.
     #[serde(skip_serializing_if = "Option::is_none")]
     newer_seen: Option<u64>,
-    /// Whether it is what a restore overwrote, and no recovery point.
+    /// Whether this is a safety file instead of a backup.
     safety_file: bool,
-    /// Items that a damaged file no longer has.
+    /// Items that are lost because the file is damaged.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     lost: Vec<String>,
 }
@@ -456,7 +459,8 @@ impl TrustView {
         }
     }
 
-    /// One line on the checks that this machine cannot make yet, which is normal on first use.
+    /// Returns a one-line summary of the checks that this machine cannot make yet, which is normal
+    /// on first use.
     pub(crate) fn summary(&self) -> Option<String> {
         let origin = (self.origin == "unproven" && !self.signer_replaced)
             .then(|| format!("origin: unverified (signing key {} is not pinned)", self.signer));

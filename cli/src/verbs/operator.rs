@@ -1,4 +1,4 @@
-//! `strongroom operator`: who may work with the fleet.
+//! `strongroom operator`: manages users and their roles.
 
 mod recover;
 
@@ -218,7 +218,8 @@ async fn is_in_audit_log(client: &FleetClient, name: &str) -> Result<bool> {
     Ok(!super::audit::pages(client, request, 1).await?.is_empty())
 }
 
-/// Refuses a name of which nobody is enrolled or invited: whoever mistyped it would leave in whom they meant.
+/// Rejects a name that is neither enrolled nor invited, because a typo would leave the intended
+/// user with access.
 fn require_known(listed: &v1::ListEnrolmentsResponse, name: &str) -> Result<()> {
     let enrolled = listed.parties.iter().filter(|party| party.kind == "operator");
     let enrolled = enrolled.map(|party| party.name.as_str());

@@ -1,5 +1,6 @@
-//! What `backup history`, `backup diff` and `changes` share: the points of a cluster, listed and opened through the
-//! newest that a key opens; the options that choose items; and the lines of a change on a screen.
+//! Shared code for `backup history`, `backup diff` and `changes`: listing a cluster's backups and
+//! decrypting them through the latest one that a key opens, the item selection flags, and diff
+//! formatting.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,13 +26,13 @@ use crate::operator::{self, Operator};
 use crate::output::count;
 use crate::selector::Selector;
 
-/// Points on a page, where only the newest are wanted.
+/// Page size when only recent backups are needed.
 const PAGE: u64 = 200;
 
 pub(crate) const LIST_ITEMS: &str =
     "to list a backup's items, run `strongroom backup show` with the same key";
 
-/// A backup ID, or a cluster name that stands for the cluster's newest backup.
+/// A backup ID, or a cluster name that refers to the cluster's latest backup.
 #[derive(Debug, Clone)]
 pub struct BackupRef {
     pub(crate) cluster: String,
@@ -53,7 +54,7 @@ impl BackupRef {
     }
 }
 
-/// The ID of a backup, such as `harbour@12`.
+/// Returns the ID of a backup, such as `harbour@12`.
 pub(crate) fn backup_id(info: &PointInfo) -> String {
     format!("{}@{}", info.cluster_name, info.sequence)
 }
@@ -150,7 +151,7 @@ pub struct ItemArgs {
 }
 
 impl ItemArgs {
-    /// The items with this name, which may be a list of Kubernetes kinds.
+    /// Returns a filter for the items with this name, which may be a list of Kubernetes kinds.
     pub(crate) fn called(&self, text: &str, kinds: &Arc<KindCatalog>) -> Wanted {
         let named = |term: String| {
             Named::new(&term, self.source.as_deref(), &self.namespace).with_kinds(kinds.clone())
@@ -160,7 +161,7 @@ impl ItemArgs {
         Arc::new(move |item: &Item| names.iter().any(|name| name.is(item)))
     }
 
-    /// The `-n` values that match one of these items.
+    /// Returns the `-n` values that match one of these items.
     pub(crate) fn matched_namespaces<'i>(
         &self,
         items: impl Iterator<Item = &'i Item> + Clone,
@@ -179,7 +180,7 @@ impl ItemArgs {
         }
     }
 
-    /// Whatever they are called.
+    /// Returns a filter for all items that the flags select, regardless of name.
     pub(crate) fn all(&self) -> Wanted {
         if !self.namespace.is_empty() {
             return self.called("*", &Arc::default());
@@ -188,7 +189,8 @@ impl ItemArgs {
         Arc::new(move |item: &Item| source.as_ref().is_none_or(|name| *name == item.key.source))
     }
 
-    /// The items of these backups that the flags and the label selector choose. Fails if they choose none.
+    /// Returns a filter for the items of these backups that the flags and the label selector match.
+    /// Fails if they match none.
     pub(crate) async fn choose(
         &self,
         mut labels: ObjectSelection,
@@ -211,12 +213,12 @@ impl ItemArgs {
         Ok(Arc::new(move |item: &Item| wanted(item) && labels.contains(&item.key)))
     }
 
-    /// Whether no flag was given.
+    /// Returns `true` if no flag was given.
     pub(crate) const fn is_empty(&self) -> bool {
         self.namespace.is_empty() && self.source.is_none()
     }
 
-    /// The refusal of options that choose nothing in `place`; none where none was given.
+    /// Returns the error for flags that match nothing in `place`, or `None` if no flag was given.
     pub(crate) fn unmet(&self, place: &str) -> Option<CliError> {
         let source = self.source.iter().map(|source| format!("--source {source}"));
         let options: Vec<_> =
@@ -239,7 +241,7 @@ pub struct LineArgs {
     pub full: bool,
 }
 
-/// The note for a history from which backups are missing.
+/// Returns the note for a history with missing backups.
 pub(crate) fn gaps_note(gaps: usize) -> String {
     let gaps = count(gaps as u64, "gap");
     format!(
@@ -247,7 +249,7 @@ pub(crate) fn gaps_note(gaps: usize) -> String {
     )
 }
 
-/// The lines of a change, to stand beneath its name.
+/// Formats a diff's lines, indented for printing below the item's name.
 pub(crate) fn beneath(told: &Told, indent: usize) -> String {
     let more = format!("({} more; use --full to show all)", count(told.more_lines as u64, "line"));
     let more = (told.more_lines > 0).then_some(more);
@@ -256,7 +258,7 @@ pub(crate) fn beneath(told: &Told, indent: usize) -> String {
     lines.map(|line| format!("{:indent$}{}\n", "", plain(line))).collect()
 }
 
-/// An operator's way to the fleet, for any number of clusters.
+/// A user's connection to the fleet, for reading the backups of any number of clusters.
 pub(crate) struct Fleet {
     operator: Operator,
     pub(crate) client: Arc<FleetClient>,
@@ -272,7 +274,7 @@ impl Fleet {
         listing::clusters(&self.client, false).await
     }
 
-    /// The points of a cluster, newest first; with `since` back to the first that is older.
+    /// Returns a cluster's backups, newest first. With `since`, stops after the first older one.
     pub(crate) async fn points(
         &self,
         cluster: &str,
@@ -302,12 +304,13 @@ impl Fleet {
         }
     }
 
-    /// What this machine remembers of clusters.
+    /// Loads this machine's pins.
     pub(crate) fn heads(&self) -> Result<KnownHeads> {
         Ok(KnownHeads::load(&self.operator.pins)?)
     }
 
-    /// Opens a point with whichever key is its cluster's. Whoever gets it gives it back.
+    /// Decrypts a backup with whichever key belongs to its cluster. The caller must release the
+    /// read lease.
     pub(crate) async fn open(
         &self,
         (cluster, selector): (&str, PointSelector),
@@ -318,7 +321,7 @@ impl Fleet {
         found.await?.open_with_any(keys, context).await
     }
 
-    /// Lists the points of a cluster, and opens one through which the others are read.
+    /// Lists a cluster's backups and decrypts one, through which the others are read.
     pub(crate) async fn past(
         &self,
         cluster: &str,
@@ -327,7 +330,8 @@ impl Fleet {
         context: &Context,
     ) -> Result<Past> {
         let mut points = self.points(cluster, since).await?;
-        // A cluster whose keys were lost has points of several lineages, and the key may be of an older one.
+        // A cluster that lost its keys has several lineages, and the key may belong to an older
+        // one.
         let older = points.windows(2).filter(|two| two[0].lineage != two[1].lineage);
         let older = older.map(|two| PointSelector::Sequence(two[1].sequence));
         let selectors: Vec<_> =
@@ -336,14 +340,14 @@ impl Fleet {
         for selector in selectors {
             match self.open((cluster, selector), keys, context).await {
                 Ok(opened) => {
-                    // Only of this one it is checked that no newer one was seen before (invariant K3).
+                    // Only the opened backup is checked for rollback (invariant K3).
                     if opened.info().sequence > points[0].sequence {
                         points.insert(0, opened.info().clone());
                     }
                     return Ok(Past { opened, heads, points });
                 }
                 Err(error) if error.code() == Code::WrongKey => refused = refused.or(Some(error)),
-                // It was removed since it was listed.
+                // The backup was pruned after it was listed.
                 Err(error) if error.code() == Code::PointNotFound && refused.is_some() => {}
                 Err(error) => return Err(error),
             }
@@ -353,7 +357,7 @@ impl Fleet {
         }))
     }
 
-    /// Takes out of `unread` the points that the fleet has removed since it listed them.
+    /// Removes the backups that were pruned since the listing from `unread`, and returns them.
     pub(crate) async fn take_removed(
         &self,
         cluster: &str,
@@ -366,9 +370,9 @@ impl Fleet {
     }
 }
 
-/// The points of one cluster.
+/// The backups of one cluster, with one of them decrypted.
 pub(crate) struct Past {
-    /// Whoever has it gives it back.
+    /// The owner must release its read lease.
     pub(crate) opened: OpenedPoint,
     heads: KnownHeads,
     /// Newest first.
@@ -381,7 +385,7 @@ impl Past {
     }
 }
 
-/// The path of an item for people.
+/// Returns an item's path for display.
 pub(crate) fn path_of(item: &Item) -> String {
     match item.key.path.as_slice() {
         b"" => ".".to_owned(),

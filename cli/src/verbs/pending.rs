@@ -1,4 +1,4 @@
-//! `strongroom pending`: acts that need a second admin and wait.
+//! `strongroom pending`: manages changes that need a second admin's approval and a delay.
 
 use std::sync::Arc;
 
@@ -103,12 +103,12 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
 #[derive(Serialize)]
 struct RequestedView {
     act: u64,
-    /// What a deletion does not reach.
+    /// Copies that a cluster deletion cannot erase.
     #[serde(skip_serializing_if = "Option::is_none")]
     copies: Option<Vec<CopyView>>,
 }
 
-/// Asks for an act, and says what comes next.
+/// Requests a pending change and prints the next steps.
 pub(crate) async fn request(
     delete_cluster: &str,
     shorten_delay_ms: u64,
@@ -237,7 +237,7 @@ async fn list(arguments: &ListArgs, context: &Context) -> Result<()> {
     })
 }
 
-/// Whether an act of this kind is one by which clusters keep fewer points.
+/// Returns whether this kind of pending change reduces retention.
 fn keeps_less(what: &str) -> bool {
     matches!(what, "apply-policy" | "label-cluster")
 }
@@ -253,7 +253,7 @@ struct DecidedView {
     act: u64,
     approved: bool,
     due: Option<String>,
-    /// Of one that keeps less.
+    /// The effect on retention, for a change that reduces it.
     #[serde(skip_serializing_if = "Option::is_none")]
     diff: Option<VerdictsView>,
 }

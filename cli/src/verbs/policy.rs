@@ -1,4 +1,4 @@
-//! `strongroom policy`: what is kept of which clusters.
+//! `strongroom policy`: manages retention policies.
 
 pub(crate) mod file;
 pub(crate) mod protection;
@@ -117,7 +117,7 @@ pub(crate) async fn run(verb: Verb, context: &Context) -> Result<()> {
     }
 }
 
-/// What stays and what goes, as things are or after a change.
+/// Evaluates which backups are kept and pruned, under the current policies or after `change`.
 pub(crate) async fn judge(
     client: &FleetClient,
     change: Option<Change>,
@@ -153,7 +153,7 @@ struct CheckedView {
     time_zone: String,
     policies: usize,
     tests: usize,
-    /// Then they held.
+    /// Whether the tests were run. If so, they passed.
     tests_run: bool,
 }
 

@@ -1,6 +1,6 @@
-//! `strongroom restore`: brings back a recovery point, whole or in part, from the fleet or from an
-//! exported file, to every target that is named. The plan is made and shown before anything is touched
-//! (invariant P1).
+//! `strongroom restore`: restores all or part of a backup, from the coordinators or an export file,
+//! to every selected target. The plan is built and shown before anything is modified (invariant
+//! P1).
 
 mod absent;
 mod consul;
@@ -137,12 +137,13 @@ impl RestoreArgs {
         }
     }
 
-    /// What is asked of every target.
+    /// Builds the request that applies to all targets.
     fn request(&self) -> Result<Request> {
         let choice = Choice {
             sources: self.source.clone().map(|source| [source].into()),
             include: patterns("--include", Patterns::new(&self.include))?,
-            // As `exclude` of a source of that kind in `agent.toml`: only a directory tree has directories.
+            // Match the semantics of `exclude` in `agent.toml`: only a directory tree has
+            // directories.
             exclude: patterns(
                 "--exclude",
                 match self.to {
@@ -194,45 +195,46 @@ impl From<OnConflict> for Policy {
 #[derive(Serialize)]
 struct RestoreView<'a> {
     point: String,
-    /// The moment of `--at`, as it was understood.
+    /// The value of `--at`, as it was interpreted.
     #[serde(skip_serializing_if = "Option::is_none")]
     at: Option<String>,
     committed: String,
-    /// By the agent's clock, which signed it.
+    /// The signed time from the agent's clock.
     taken: String,
-    /// Whether anything was, or would have been, written.
+    /// Whether the restore changed anything. Always `false` for a dry run or diff.
     changed: bool,
     trust: TrustView,
-    /// Sources that the signed manifest does not call proved.
+    /// Sources that are not complete according to the signed manifest.
     not_proved: Vec<ProofInfo>,
-    /// Where one of them is restored: the newest point before in which all that is restored is proved.
+    /// If such a source is restored, the latest earlier backup in which all restored sources are
+    /// complete.
     #[serde(skip_serializing_if = "Option::is_none")]
     newest_proved: Option<Proved>,
     /// Earlier backups to restore instead, if this one is empty or follows a loss.
     #[serde(skip_serializing_if = "<[_]>::is_empty")]
     held_backups: &'a [HeldBackup],
-    /// Options that nothing in the point matches.
+    /// Flags that match nothing in the backup.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unmet: Vec<String>,
-    /// Links without what they lead to, which the point has.
+    /// Restored symlinks whose targets are in the backup but were not selected.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     dangling: Vec<Dangling>,
     #[serde(flatten)]
     targets: TargetsView<'a>,
 }
 
-/// What became of a restore without errors.
+/// The outcome of a restore that ran without errors.
 enum Ending {
-    /// What was asked for is there.
+    /// The requested items were restored or previewed.
     Done,
-    /// Nothing came back, and this says why.
+    /// Nothing was restored, for this reason.
     Nothing(CliError),
 }
 
 pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result<()> {
     let objects = operands::apply(&mut arguments)?;
     targets::write_out(&mut arguments);
-    // All that can be wrong on this machine is found before the fleet is asked.
+    // Detect local errors before contacting the coordinators.
     let key = arguments.key.read()?;
     let targets = targets::named(&arguments)?;
     let mut request = arguments.request()?;
@@ -276,7 +278,7 @@ pub(crate) async fn run(mut arguments: RestoreArgs, context: &Context) -> Result
     }
 }
 
-/// What a restore is done with, from its arguments to its end.
+/// The inputs that all stages of a restore share.
 struct Way<'a> {
     arguments: &'a RestoreArgs,
     request: &'a Request,
@@ -298,7 +300,7 @@ impl Way<'_> {
         }
     }
 
-    /// `later`: other points that it has opened.
+    /// Plans and runs the restore. Other backups that it opens are added to `later`.
     async fn restore(
         &self,
         opened: &OpenedPoint,
@@ -356,7 +358,7 @@ impl Way<'_> {
             targets: TargetsView::of(&plan, &told, asked, arguments.to.is_some()),
         };
         screen.show(&view, |view| end_lines(&view.point, &plan, &told, asked))?;
-        // To look is no failure, whatever there is to see.
+        // A dry run or diff always succeeds, whatever it shows.
         if looks_only {
             return Ok(Ending::Done);
         }
@@ -372,7 +374,7 @@ impl Way<'_> {
         Ok(Ending::Done)
     }
 
-    /// Restores, or only looks, as was asked.
+    /// Executes the plan, or previews it for `--dry-run` and `--diff`.
     async fn carry_out(&self, opened: &OpenedPoint, plan: &mut Plan<'_>) -> Result<Vec<Told>> {
         let mut all = Vec::new();
         if self.arguments.diff {

@@ -1,5 +1,5 @@
-//! `strongroom snapshot`: the coordinators' whole state in one file, from a leader that was
-//! confirmed before and after (invariant S1).
+//! `strongroom snapshot`: saves the coordinators' full state to one file, and inspects and restores
+//! such files. The leader is confirmed before and after saving (invariant S1).
 
 mod catalog;
 mod damage;
@@ -36,13 +36,13 @@ use crate::out_file::OutFile;
 use crate::output::{count, is_wide};
 use crate::views::PlaceView;
 
-/// A leader that sends nothing for so long is given up: it may be paused, or cut off.
+/// Idle timeout for the stream. A silent leader may be paused or partitioned.
 const SILENCE_MAX: Duration = Duration::from_secs(15);
-/// Leaders tried before an error is final.
+/// Maximum number of retries before an error is final.
 const TRIES_MAX: u32 = 8;
-/// Between two tries: an election takes as long.
+/// Delay between retries, about the duration of an election.
 const TRY_PAUSE: Duration = Duration::from_millis(500);
-/// Pieces between the network and the disk, 1 MiB each.
+/// Number of 1 MiB chunks buffered between the network and the disk.
 const PIECES_MAX: usize = 4;
 
 /// Commands for coordinator snapshots.
@@ -111,12 +111,12 @@ pub struct InspectArgs {
     pub file: PathBuf,
 }
 
-/// What a good snapshot holds.
+/// Summary of an intact snapshot.
 #[derive(Debug, Serialize)]
 struct SnapshotView {
     file: PathBuf,
     bytes: u64,
-    /// `good`: everything is there, unchanged, and sealed by its leader. Anything else is an error.
+    /// Always `good`: complete, unmodified and finalized by its leader. Other outcomes are errors.
     verdict: &'static str,
     fleet: String,
     fleet_id: String,
@@ -132,18 +132,18 @@ struct SnapshotView {
     includes_bundles: bool,
     bundles: u64,
     bundle_bytes: u64,
-    /// Bundles that points need and no coordinator had: they are in no file.
+    /// Number of needed bundles that no coordinator had, so that they are not in the file.
     absent_bundles: u64,
-    /// The last entry of the audit log, recomputed.
+    /// The last audit log entry, with its recomputed hash.
     audit_head: PlaceView,
-    /// Entries of the audit log that the coordinator lacked that saved it.
+    /// Number of audit log entries that the saving coordinator did not have.
     audit_missing: u64,
-    /// Bytes of its closed segments.
+    /// Size of the closed audit log segments, in bytes.
     audit_bytes: u64,
     state_sha256: String,
-    /// Of the digests of everything in it.
+    /// SHA-256 over the digests of all entries.
     sums_sha256: String,
-    /// How often saving began anew because the leader changed; of an inspected file 0.
+    /// Number of restarts caused by leader changes. Always 0 for `inspect`.
     retries: u32,
 }
 
@@ -177,7 +177,7 @@ impl SnapshotView {
         }
     }
 
-    /// The Raft position and checksums, for `-o wide`.
+    /// Formats the Raft position and checksums, for `-o wide`.
     fn describe_internals(&self) -> String {
         format!(
             "log      index {}, confirmed at {}, finalized at {}\nleader   node {} in term {}\n\
@@ -274,7 +274,8 @@ fn require_free(out: &Path) -> Result<()> {
         .with_remedy("choose a different name, or move the existing file"))
 }
 
-/// A name beside it that nobody can have put there before us.
+/// Returns an unpredictable temporary path next to `out`, which no other user can have created in
+/// advance.
 fn partial_of(out: &Path, context: &Context) -> PathBuf {
     let mut drawn = [0; 8];
     context.env.random.fill(&mut drawn);
@@ -290,7 +291,7 @@ async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
     let partial = partial_of(out, context);
     let mut retries = 0;
     let saved = loop {
-        // That waits for a leader by itself: what it cannot begin, nobody can.
+        // This already waits for a leader, so its errors are final.
         let stream = match begin(arguments, &client).await {
             Ok(stream) => stream,
             Err(error) => break Err(error),
@@ -315,7 +316,7 @@ async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
     let proof = match saved {
         Ok(proof) => proof,
         Err(error) => {
-            // Nothing half-done stays under any name; the first error is the one to tell.
+            // Remove the partial file, and report the original error.
             let _ = std::fs::remove_file(&partial);
             return Err(error);
         }
@@ -331,12 +332,12 @@ async fn save(arguments: &SaveArgs, context: &Context) -> Result<()> {
 }
 
 fn publish(partial: &Path, out: &Path) -> std::io::Result<()> {
-    // Never over a file that came meanwhile.
+    // Do not overwrite a file that was created in the meantime.
     let here = rustix::fs::CWD;
     let moved =
         rustix::fs::renameat_with(here, partial, here, out, rustix::fs::RenameFlags::NOREPLACE);
     if moved.is_err() {
-        // Not every file system can do that at once.
+        // Not every file system supports `RENAME_NOREPLACE`.
         std::fs::hard_link(partial, out)?;
         std::fs::remove_file(partial)?;
     }
@@ -346,7 +347,7 @@ fn publish(partial: &Path, out: &Path) -> std::io::Result<()> {
 
 type Message = std::result::Result<Option<v1::SnapshotPart>, ApiError>;
 
-/// What a coordinator sends, with its first message where that was read already.
+/// A snapshot stream from a coordinator, with its first message if that was already read.
 struct Incoming {
     first: Option<Message>,
     rest: tonic::Streaming<v1::SnapshotPart>,
@@ -363,7 +364,8 @@ impl Incoming {
     }
 }
 
-/// From the leader itself where it can be reached, or else through any other.
+/// Opens the snapshot stream, directly from the leader if it is reachable and otherwise through
+/// another coordinator.
 async fn begin(arguments: &SaveArgs, client: &Client) -> Result<Incoming> {
     let ask = async |from_leader: bool| {
         let include_bundles = arguments.include_bundles;
@@ -386,7 +388,7 @@ async fn begin(arguments: &SaveArgs, client: &Client) -> Result<Incoming> {
     }
 }
 
-/// One snapshot from one leader, checked, synced and read back.
+/// Receives a snapshot from one leader, then verifies it, syncs it and reads it back.
 async fn receive(
     arguments: &SaveArgs,
     partial: &Path,
@@ -398,7 +400,7 @@ async fn receive(
     let writing = context.env.blocking("write a snapshot", move || write(&path, receiver));
     let bar = context.screen.byte_bar();
     let (shown, limit) = (bar.clone(), arguments.limit);
-    // Owns the sender: the writer's stream ends with it.
+    // The future owns the sender, so the writer's stream ends when it completes.
     let reading = async move {
         loop {
             let Some(message) = incoming.message().await? else {
@@ -415,7 +417,7 @@ async fn receive(
                     tokio::time::sleep(Duration::from_millis(pause)).await;
                 }
             }
-            // An error here is the writer's to explain.
+            // If sending fails, the writer reports the cause.
             if sender.send(part).await.is_err() || is_seal {
                 return Ok(());
             }
@@ -424,7 +426,7 @@ async fn receive(
     let (read, written): (std::result::Result<(), ApiError>, _) = futures::join!(reading, writing);
     bar.finish_and_clear();
     let written = written.map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
-    // That the stream broke is why the file has no end.
+    // Report a stream error first, because it is the cause of a truncated file.
     read?;
     written
 }
@@ -443,7 +445,7 @@ fn write(path: &Path, mut parts: mpsc::Receiver<Part>) -> Result<Proof> {
         match part {
             Part::Entry(entry) => writer.entry(&entry.name, entry.bytes).map_err(bad)?,
             Part::Data(data) => writer.data(&data).map_err(bad)?,
-            // Nobody sends one who was not asked for it.
+            // Sent only in response to `from_leader`, which is handled before this.
             Part::LeaderAddress(_) => {}
             Part::Seal(seal) => {
                 let (file, written) = writer.finish(&seal.into()).map_err(bad)?;

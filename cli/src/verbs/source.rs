@@ -1,4 +1,4 @@
-//! `strongroom source`: what a cluster offers to be backed up.
+//! `strongroom source`: discovers the applications in a cluster that can be backed up.
 
 use std::path::PathBuf;
 

@@ -1,4 +1,4 @@
-//! `strongroom status`: the fleet at a glance.
+//! `strongroom status`: shows an overview of the fleet.
 
 mod roll_call;
 mod watch;
@@ -20,10 +20,11 @@ use crate::views::{Standing, StatusView, show_with_warnings};
 use crate::{listing, operator, when};
 use roll_call::Verdict;
 
-/// What is left of two seconds for the lists of a coordinator that is alone.
+/// Timeout for listing clusters and findings from a coordinator without a quorum. It is the
+/// remainder of a two-second budget.
 const LISTS_IN: Duration = Duration::from_millis(300);
 
-/// A larger difference between this machine and the coordinators is reported.
+/// Clock skew between this machine and the coordinators above which a warning is shown.
 const CLOCK_SKEW_MAX_MS: u64 = 5 * 60_000;
 
 /// Arguments of `status`.
@@ -114,7 +115,8 @@ async fn fetch(
     Ok(listing::filled(client, brief).await?)
 }
 
-/// Removes all other clusters and their findings. Findings about the coordinators affect every cluster, and stay.
+/// Removes all other clusters and their findings. Keeps findings about the coordinators, which
+/// affect every cluster.
 pub(super) fn retain_clusters(status: &mut v1::GetStatusResponse, names: &BTreeSet<String>) {
     let is_kept = |cluster: &v1::Cluster| names.contains(&cluster.name);
     status.clusters.retain(|row| row.cluster.as_ref().is_some_and(is_kept));
@@ -158,8 +160,8 @@ impl View {
     }
 }
 
-/// The time that ages are measured from: the coordinators' clock, which also dates the backups. Also returns a
-/// warning if this machine's clock differs from it.
+/// Returns the time that ages are measured from: the coordinators' clock, which also dates the
+/// backups. Also returns a warning if this machine's clock differs from it.
 pub(super) fn reference_time(
     status: &v1::GetStatusResponse,
     context: &Context,
@@ -180,7 +182,8 @@ pub(super) fn reference_time(
     (fleet, warning)
 }
 
-/// The fleet's answer; or, as the outer error, who does not answer where that makes waiting useless.
+/// Requests the status while probing the coordinators. Returns the outer error early if there is no
+/// quorum, because waiting would be useless.
 async fn soon(
     client: &FleetClient,
     arguments: &StatusArgs,
@@ -194,7 +197,7 @@ async fn soon(
     };
     let (who, alone) = match verdict {
         Verdict::Ask { address } => {
-            // The call under way may hang on one that is silent.
+            // The pending request may be stuck on an unresponsive coordinator.
             client.turn_to(&address);
             return Ok(tokio::select! {
                 answer = asked => answer,
@@ -221,7 +224,7 @@ async fn soon(
             client.turn_to(&alone.address);
             return Ok(Ok(alone.status));
         }
-        // Programs get no answer that they did not ask for.
+        // JSON output does not include a stale status unless it was requested.
         let lists = tokio::time::timeout(LISTS_IN, listing::filled(&alone.client, alone.status));
         match context.screen.is_json() {
             false if let Ok(Ok(status)) = lists.await => partial = Some(Box::new(status)),

@@ -1,4 +1,5 @@
-//! `strongroom vault`: a snapshot file of Vault, judged and opened on this machine. Nobody is asked anything.
+//! `strongroom vault`: verifies and decrypts a local Vault snapshot file, without contacting any
+//! server.
 
 mod diff;
 mod get;

@@ -1,5 +1,7 @@
-//! Entries of the audit log, as they are printed and exported. An export is verified from these very
-//! fields: whatever says something of an entry is part of its hash, or follows from what is.
+//! Audit log entries in their printed and exported form.
+//!
+//! Exports are verified from these fields, so every exported field must be part of the entry's hash
+//! or derived from hashed data.
 
 use coordinator::audit::{Actor, AuditEntry, AuditHead, OperatorRole, Sender, Subject};
 use jiff::SignedDuration;
@@ -12,13 +14,13 @@ use super::id;
 use crate::output::{Rows, is_wide};
 use crate::when;
 
-/// A place in the log.
+/// A position in the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct PlaceView {
-    /// An entry's number; 0: before the first.
+    /// The entry number, or 0 for the position before the first entry.
     pub number: u64,
-    /// The hash over it and all before, hexadecimal.
+    /// Hex-encoded chain hash of this entry and all earlier entries.
     pub hash: String,
 }
 
@@ -34,74 +36,72 @@ impl From<&v1::AuditPlace> for PlaceView {
     }
 }
 
-/// Who acted.
+/// The principal that requested an action.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct ActorView {
     /// `operator`, `agent`, `coordinator`, `token` or `console`.
     pub kind: String,
-    /// Of an operator its name, else an id.
+    /// The name of a user, or the ID of any other actor.
     pub name: String,
-    /// Of an operator.
+    /// The role, if the actor is a user.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub role: Option<String>,
-    /// Of the certificate that proved it.
+    /// SHA-256 hash of the certificate that authenticated the actor.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub certificate_sha256: Option<String>,
-    /// The coordinator that authenticated it.
+    /// The coordinator that authenticated the actor.
     pub via_node_id: u64,
-    /// Name of an agent's cluster, as it is now; not in exports.
+    /// Current name of an agent's cluster. Omitted from exports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
 }
 
-/// What an act is about.
+/// The target of an audit event.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct SubjectView {
-    /// A cluster.
+    /// ID of the affected cluster.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster_id: Option<String>,
-    /// Its name, as it is now; not in exports.
+    /// Current name of the cluster. Omitted from exports.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub cluster: Option<String>,
-    /// One of its points.
+    /// Sequence number of the affected backup.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub sequence: Option<u64>,
-    /// A coordinator.
+    /// ID of the affected coordinator.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_id: Option<u64>,
-    /// What else says which.
+    /// Further details that identify the target.
     #[serde(default, skip_serializing_if = "String::is_empty")]
     pub text: String,
 }
 
-/// One entry.
+/// An audit log entry.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct EntryView {
-    /// Counts from 1 without a gap.
+    /// Consecutive entry number, starting at 1.
     pub number: u64,
     /// Log time, RFC 3339.
     pub time: String,
-    /// The same in milliseconds since 1970.
+    /// Log time in milliseconds since the Unix epoch.
     pub time_ms: u64,
-    /// The entry of Raft's log that it is of.
+    /// Index of the Raft log entry that produced this entry.
     pub log_index: u64,
-    /// Who.
     pub actor: ActorView,
-    /// What, as a stable word.
+    /// Stable identifier of the action.
     pub act: String,
-    /// About what.
     pub subject: SubjectView,
     /// `accepted` or `refused`.
     pub outcome: String,
-    /// The code it was refused with.
+    /// The error code, if the request was rejected.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub code: Option<String>,
-    /// How many refusals alike it stands for.
+    /// Number of identical rejections that this entry represents.
     pub count: u64,
-    /// Over this entry and all before.
+    /// Chain hash of this entry and all earlier entries.
     pub hash: String,
 }
 
@@ -113,7 +113,7 @@ fn known(text: &str) -> Option<String> {
 }
 
 impl EntryView {
-    /// Of a message; the fleet's names with it.
+    /// Converts a protocol message, including its cluster names.
     #[must_use]
     pub fn of(entry: &v1::AuditEntry) -> Self {
         let actor = entry.actor.clone().unwrap_or_default();
@@ -145,7 +145,7 @@ impl EntryView {
         }
     }
 
-    /// Of an entry that was read from a file.
+    /// Converts an entry that was read from a file.
     #[must_use]
     pub fn of_entry(entry: &AuditEntry, hash: [u8; 32]) -> Self {
         let role = match &entry.sender.actor {
@@ -180,7 +180,7 @@ impl EntryView {
         }
     }
 
-    /// The same without names that are not part of the entry.
+    /// Removes the cluster names, which are not part of the hashed entry.
     #[must_use]
     pub fn without_names(mut self) -> Self {
         self.actor.cluster = None;
@@ -188,7 +188,7 @@ impl EntryView {
         self
     }
 
-    /// The entry that this says; `None` where it says none.
+    /// Reconstructs the audit entry, or returns `None` if the fields are invalid or inconsistent.
     #[must_use]
     pub fn entry(&self) -> Option<AuditEntry> {
         let node = || self.actor.name.parse().ok().map(NodeId::new);
@@ -228,7 +228,7 @@ impl EntryView {
             refusal: self.code.clone().unwrap_or_default(),
             count: self.count,
         };
-        // Every field says what the entry says, in the one way there is.
+        // Require every field to match the entry's canonical representation.
         let hash = hex::decode(&self.hash).ok()?.try_into().ok()?;
         (Self::of_entry(&entry, hash) == *self).then_some(entry)
     }
@@ -314,7 +314,7 @@ fn display_text(action: &str, text: &str, zone: &TimeZone, wide: bool) -> String
     reworded.unwrap_or_else(|| text.to_owned())
 }
 
-/// A table of entries.
+/// Renders audit entries as a table.
 #[must_use]
 pub fn entry_rows(entries: &[EntryView], zone: &TimeZone) -> String {
     let mut rows = Rows::new(&["NUMBER", "TIME", "ACTOR", "VIA", "ACTION", "SUBJECT", "OUTCOME"])
@@ -379,7 +379,7 @@ mod tests {
         assert_eq!(EntryView::of_entry(&entry, [9; 32]), view);
         let text = serde_json::to_string(&view).unwrap();
         assert_eq!(serde_json::from_str::<EntryView>(&text).unwrap(), view);
-        // A field that says something else than those that are hashed.
+        // Each change makes a field invalid or inconsistent with the hashed fields.
         let spoilt: [fn(&mut EntryView); 7] = [
             |view| view.time = "2026-11-21T14:05:30.000Z".to_owned(),
             |view| view.outcome = "accepted".to_owned(),

@@ -1,4 +1,4 @@
-//! Workload clusters as people and programs see them.
+//! Text and JSON output for clusters and their agents.
 
 use std::collections::BTreeMap;
 
@@ -16,27 +16,26 @@ pub(super) const NO_CLUSTERS: &str = "no clusters are enrolled: run `strongroom 
 /// A workload cluster.
 #[derive(Debug, Clone, Serialize)]
 pub struct ClusterView {
-    /// Its name.
     pub name: String,
-    /// Its id.
     pub cluster_id: String,
-    /// Labels, for policies.
+    /// Labels that retention policies select on.
     pub labels: BTreeMap<String, String>,
-    /// Its public signing key.
+    /// The cluster's public signing key.
     pub signing_key: String,
-    /// SHA-256 of that key, which people compare.
+    /// SHA-256 fingerprint of the signing key, for manual comparison.
     pub signing_key_fingerprint: String,
-    /// UID of its `kube-system` namespace, where it is Kubernetes.
+    /// UID of the `kube-system` namespace, if this is a Kubernetes cluster.
     pub kube_system_uid: Option<String>,
-    /// Epoch of the active agent; 0: none was ever active.
+    /// Epoch of the active agent, or 0 if no agent has ever been active.
     pub epoch: u64,
-    /// Newest point's number; 0: none yet.
+    /// Sequence number of the latest backup, or 0 if there is none.
     pub head_sequence: u64,
-    /// Newest point's manifest.
+    /// Manifest ID of the latest backup.
     pub head_manifest: Option<String>,
-    /// When it was registered, RFC 3339.
+    /// Registration time, RFC 3339.
     pub registered: String,
-    /// Whether what its agents have is void: no point comes until one enrols again.
+    /// Whether the agent credentials are revoked. If so, no backups are accepted until an agent
+    /// enrolls again.
     pub revoked: bool,
     /// The state of its agent; `None` if the coordinators are too old to report it.
     pub agent: Option<AgentView>,
@@ -49,7 +48,7 @@ pub struct AgentView {
     pub version: Option<String>,
     /// The time of its last heartbeat or backup, RFC 3339.
     pub last_seen: Option<String>,
-    /// Milliseconds since then.
+    /// Milliseconds since `last_seen`.
     pub silent_ms: u64,
     /// Whether it shut down, or has sent no heartbeat for a minute.
     pub stopped: bool,
@@ -85,7 +84,8 @@ impl From<&v1::Cluster> for ClusterView {
     }
 }
 
-/// What is said of clusters whose agents were revoked, where there are any: their points look as good as others'.
+/// Returns a warning about revoked clusters, if there are any. Their backups alone do not reveal
+/// the revocation.
 #[must_use]
 pub fn revoked_line(names: &[&str]) -> Option<String> {
     let (names, one) = match names {
@@ -128,7 +128,7 @@ impl ClusterView {
     }
 }
 
-/// Clusters as a table, sorted by name.
+/// Renders clusters as a table, sorted by name.
 #[must_use]
 pub fn cluster_rows(clusters: &[ClusterView]) -> String {
     if clusters.is_empty() {

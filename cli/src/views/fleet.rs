@@ -1,4 +1,4 @@
-//! The fleet as people and programs see it: nodes, how clusters stand, findings.
+//! Text and JSON output for the fleet status: coordinators, clusters and findings.
 
 use std::cmp::Ordering;
 
@@ -13,29 +13,29 @@ use super::{ClusterView, PointView, revoked_line, size, time};
 use crate::output::{Rows, count, is_wide};
 use crate::when;
 
-/// Rows of clusters that leave room on a screen for what stands above them.
+/// Maximum number of cluster rows shown by default, so that the preceding output stays on screen.
 const CLUSTERS_SHOWN_MAX: usize = 20;
 
-/// Something a person should know.
+/// A problem or notice reported by the coordinators.
 #[derive(Debug, Clone, Serialize)]
 pub struct FindingView {
     /// `info`, `warning` or `critical`.
     pub severity: &'static str,
-    /// A stable word.
+    /// Stable identifier of the finding's type.
     pub kind: String,
-    /// The cluster it is of, if it is of one.
+    /// The affected cluster, if any.
     pub cluster: Option<String>,
-    /// The node it is of, if it is of one.
+    /// The affected node, if any.
     pub node_id: Option<u64>,
-    /// Which one, when a kind can stand several times.
+    /// Distinguishes multiple open findings of the same kind.
     pub subject: String,
-    /// Since when, RFC 3339.
+    /// Time at which the finding was opened, RFC 3339.
     pub since: String,
-    /// The same in milliseconds since 1970.
+    /// `since` in milliseconds since the Unix epoch.
     pub since_ms: u64,
-    /// What it is.
+    /// Description of the problem.
     pub message: String,
-    /// What to do.
+    /// Suggested fix.
     pub remedy: String,
     /// The numbers of the cluster's backups that are held while the finding is open.
     pub held_points: Vec<u64>,
@@ -63,7 +63,7 @@ impl From<&v1::Finding> for FindingView {
 }
 
 impl FindingView {
-    /// What it is of.
+    /// Returns the finding's scope: a cluster, a node or the fleet.
     #[must_use]
     pub fn of(&self) -> String {
         match (&self.cluster, self.node_id) {
@@ -73,7 +73,7 @@ impl FindingView {
         }
     }
 
-    /// What tells it from all others.
+    /// Returns a name that uniquely identifies the finding.
     #[must_use]
     pub fn name(&self) -> String {
         match self.subject.as_str() {
@@ -83,7 +83,8 @@ impl FindingView {
     }
 }
 
-/// Findings as a table, worst last. Each row has the values that `finding clear` needs.
+/// Renders findings as a table, most severe last. Each row has the values that `finding clear`
+/// needs.
 #[must_use]
 pub fn finding_rows(findings: &[FindingView], zone: &TimeZone) -> String {
     let mut rows = Rows::new(&["SEVERITY", "KIND", "SCOPE", "SUBJECT", "SINCE", "MESSAGE", "HELP"]);
@@ -105,65 +106,62 @@ pub fn finding_rows(findings: &[FindingView], zone: &TimeZone) -> String {
     rows.render()
 }
 
-/// One coordinator.
+/// The status of a coordinator.
 #[derive(Debug, Clone, Serialize)]
 pub struct NodeView {
-    /// Its id.
     pub node_id: u64,
-    /// Its name.
     pub name: String,
-    /// Where it listens.
+    /// The coordinator's network address.
     pub address: String,
-    /// Whether the coordinator that answered can reach it.
+    /// Whether the responding coordinator can reach this node.
     pub reachable: bool,
-    /// Whether it leads.
+    /// Whether this node is the Raft leader.
     pub leader: bool,
-    /// Whether it votes.
+    /// Whether this node is a voter.
     pub voter: bool,
-    /// Its term.
+    /// The node's Raft term.
     pub term: u64,
-    /// End of its log.
+    /// Index of the node's last log entry.
     pub last_log_index: u64,
-    /// What it has applied.
+    /// Index of the last applied log entry.
     pub applied_index: u64,
-    /// Log entries that it has still to apply, against the leader's log.
+    /// Number of entries in the leader's log that this node has not applied.
     pub lag: u64,
-    /// Free bytes on its disk.
     pub disk_free_bytes: u64,
-    /// Bytes of the bundles it holds.
+    /// Total size of the stored bundles.
     pub bundle_bytes: u64,
-    /// How many bundles it holds.
+    /// Number of stored bundles.
     pub bundle_count: u64,
-    /// Bundles that points need and it is not known to hold.
+    /// Number of bundles that backups need and that this node is not known to store.
     pub missing_bundles: u64,
-    /// Version of its program.
+    /// Version of the coordinator binary.
     pub version: String,
-    /// Highest level its program supports; 0: it does not answer.
+    /// Highest supported feature level, or 0 if the node is unreachable.
     pub level_max: u32,
-    /// Milliseconds of its clock after the median of all; none where it does not tell.
+    /// Milliseconds by which the clock is ahead of the median clock, if reported.
     pub clock_offset_ms: Option<i64>,
-    /// Median of its log's syncs in the last ten seconds, in microseconds; 0: there were none.
+    /// Median log sync latency over the last ten seconds, or 0 if there were no syncs.
     pub log_sync_median_micros: u64,
-    /// 99th percentile of them in the last minute.
+    /// 99th percentile of the log sync latency over the last minute.
     pub log_sync_p99_micros: u64,
-    /// Files that can still be made on its disk, where that is counted.
+    /// Number of free inodes, if the file system reports it.
     pub disk_free_inodes: Option<u64>,
-    /// In how many milliseconds its disk is full, where that is in sight.
+    /// Milliseconds until the disk is full, if that is forecast.
     pub disk_bytes_end_in_ms: Option<u64>,
-    /// The same of its inodes.
+    /// Milliseconds until the disk runs out of inodes, if that is forecast.
     pub disk_inodes_end_in_ms: Option<u64>,
 }
 
-/// A change of voters under way.
+/// A Raft membership change in progress.
 #[derive(Debug, Clone, Serialize)]
 pub struct ChangeView {
-    /// Who votes after it.
+    /// The voters after the change.
     pub voters: Vec<u64>,
-    /// The node that leaves the fleet with it.
+    /// The node that the change removes from the fleet.
     pub remove: Option<u64>,
-    /// Whether every bundle is where it must be, so that it is about to be made.
+    /// Whether all bundles are replicated as required, so that the change is about to commit.
     pub sealed: bool,
-    /// Bundles that are not yet on a majority of the new voters.
+    /// Number of bundles that are not yet stored on a quorum of the new voters.
     pub bundles_waited_for: u64,
 }
 
@@ -190,68 +188,65 @@ impl ChangeView {
     }
 }
 
-/// One cluster's standing.
+/// The backup status of one cluster.
 #[derive(Debug, Clone, Serialize)]
 pub struct ClusterStatusView {
-    /// The cluster.
     pub cluster: ClusterView,
-    /// Its newest point.
+    /// The latest backup.
     pub newest: Option<PointView>,
-    /// Its newest proved point.
+    /// The latest complete backup.
     pub newest_proved: Option<PointView>,
-    /// How many points are kept.
+    /// Number of retained backups.
     pub points: u64,
-    /// Sealed bytes of one copy.
+    /// Encrypted size of one replica of the backups.
     pub stored_bytes: u64,
 }
 
-/// The whole fleet.
+/// The status of the whole fleet.
 #[derive(Debug, Clone, Serialize)]
 pub struct StatusView {
-    /// Its id.
     pub fleet_id: String,
-    /// Its name.
+    /// The fleet name.
     pub fleet: String,
-    /// How often it was restored from a snapshot.
+    /// Number of times that the fleet was restored from a coordinator snapshot.
     pub generation: u32,
-    /// Whether a snapshot is being restored into it.
+    /// Whether a coordinator snapshot is being restored.
     pub restoring: bool,
-    /// Bundles that points need and no coordinator has.
+    /// Number of bundles that backups need and that no coordinator stores.
     pub absent_bundles: u64,
-    /// Fingerprint of its recovery key.
     pub recovery_key_fingerprint: String,
-    /// The leader's id; none between two leaders.
+    /// The leader's ID, or `None` if there is currently no leader.
     pub leader_id: Option<u64>,
-    /// The term.
+    /// The Raft term.
     pub term: u64,
-    /// Time of the log, RFC 3339.
+    /// Log time, RFC 3339.
     pub log_time: String,
-    /// The same in milliseconds since 1970.
+    /// Log time in milliseconds since the Unix epoch.
     pub log_time_ms: u64,
-    /// Log index the answer is of.
+    /// Log index at which the status was read.
     pub log_index: u64,
-    /// Node that answered.
+    /// ID of the responding node.
     pub answered_by: u64,
-    /// Whether the answer was not confirmed by a quorum.
+    /// Whether the response was not confirmed by a quorum.
     pub stale: bool,
-    /// The fleet's active level.
+    /// The active feature level.
     pub level: u32,
-    /// Log time at which the clocks jumped, RFC 3339; none while time flows.
+    /// Log time at which a clock jump froze time, RFC 3339. `None` if time is not frozen.
     pub time_frozen_since: Option<String>,
     /// All coordinators.
     pub nodes: Vec<NodeView>,
-    /// The change of voters under way.
+    /// The membership change in progress.
     pub change: Option<ChangeView>,
     /// All workload clusters.
     pub clusters: Vec<ClusterStatusView>,
-    /// What people should know.
+    /// Open findings.
     pub findings: Vec<FindingView>,
 }
 
 impl From<&v1::GetStatusResponse> for StatusView {
     fn from(status: &v1::GetStatusResponse) -> Self {
         let read = status.read.unwrap_or_default();
-        // The end of the log as the leader knows it, or as anybody does.
+        // Use the leader's last log index, or the highest of any node if there is no leader.
         let end = status
             .nodes
             .iter()
@@ -312,7 +307,7 @@ fn node_view(node: &v1::NodeStatus, end: u64) -> NodeView {
     }
 }
 
-/// When a node's disk has no bytes or no inodes left, where that is in sight.
+/// Formats the forecast of when a node runs out of disk space or inodes, if there is one.
 fn disk_line(node: &NodeView) -> Option<String> {
     let bytes = node.disk_bytes_end_in_ms.map(|ms| (ms, "will be full"));
     let inodes = node.disk_inodes_end_in_ms.map(|ms| (ms, "will run out of inodes"));
@@ -324,7 +319,7 @@ fn disk_line(node: &NodeView) -> Option<String> {
     Some(format!("at the current rate, the disk of node {} {what} {time}\n", node.node_id))
 }
 
-/// A duration of microseconds; none is a dash.
+/// Formats microseconds as milliseconds, or `-` for zero.
 fn sync(micros: u64) -> String {
     match micros {
         0 => "-".to_owned(),
@@ -332,7 +327,7 @@ fn sync(micros: u64) -> String {
     }
 }
 
-/// How far a clock is off, in seconds.
+/// Formats a clock offset in seconds.
 fn offset(millis: Option<i64>) -> String {
     let Some(millis) = millis else { return "-".to_owned() };
     let sign = if millis <= -100 { '-' } else { '+' };
@@ -380,10 +375,11 @@ impl StatusView {
         ])
     }
 
-    /// The fleet, its coordinators and its clusters for people; with `all` however many those are.
+    /// Renders the fleet, its coordinators and its clusters as text. If `all` is set, the cluster
+    /// list is not truncated.
     ///
-    /// `now` is wall-clock time: the log's own time stands still while nothing is committed,
-    /// and ages by it would make old backups look fresh.
+    /// `now` is wall-clock time. Log time does not advance while nothing is committed, so ages
+    /// based on it would make old backups look recent.
     #[must_use]
     pub fn describe(&self, zone: &TimeZone, now: LogTime, all: bool) -> String {
         let now = now.max(LogTime::from_millis(self.log_time_ms));
@@ -424,7 +420,7 @@ impl StatusView {
         text
     }
 
-    /// The active level, and who holds it back.
+    /// Formats the active feature level and the coordinators that block the next one.
     fn level_line(&self) -> String {
         let highest = self.nodes.iter().map(|node| node.level_max).max().unwrap_or(0);
         let holding = self.nodes.iter().filter(|node| node.level_max <= self.level);
@@ -443,7 +439,7 @@ impl StatusView {
         )
     }
 
-    /// The coordinators, and the change of voters if there is one.
+    /// Renders the coordinator table and any membership change in progress.
     #[must_use]
     pub fn node_rows(&self) -> String {
         let mut rows = Rows::new(&[
@@ -469,7 +465,7 @@ impl StatusView {
                 (true, false, true) => "follower",
                 (true, false, false) => "learner",
             };
-            // Of a node that does not answer, nothing but its name is known.
+            // An unreachable node reports no statistics.
             let known = |text: String| if node.reachable { text } else { "?".to_owned() };
             rows.push([
                 node.node_id.to_string(),
@@ -494,7 +490,7 @@ impl StatusView {
         text
     }
 
-    /// How many voters do not answer, and what that leaves.
+    /// Formats the number of unreachable voters and the effect on the quorum.
     fn absent_line(&self) -> String {
         let voters = self.nodes.iter().filter(|node| node.voter).count();
         let absent = self.nodes.iter().filter(|node| node.voter && !node.reachable).count();

@@ -1,4 +1,4 @@
-//! Recovery points as people and programs see them.
+//! Text and JSON output for backups.
 
 use agent::point_store::{PointInfo, ProofInfo};
 use agent::shown::plain;
@@ -12,92 +12,94 @@ use super::{id, size, time};
 use crate::output::{Rows, count, is_wide};
 use crate::when;
 
-/// A recovery point.
+/// A backup.
 #[derive(Debug, Clone, Serialize)]
 pub struct PointView {
-    /// `CLUSTER@SEQUENCE`.
+    /// The backup ID: `CLUSTER@SEQUENCE`.
     pub point: String,
     /// The cluster's name.
     pub cluster: String,
-    /// The cluster's id.
     pub cluster_id: String,
-    /// Number within the cluster, from 1.
+    /// Sequence number within the cluster, starting at 1.
     pub sequence: u64,
-    /// When the fleet committed it, RFC 3339.
+    /// Time at which the coordinators committed the backup, RFC 3339.
     pub committed: String,
-    /// The same in milliseconds since 1970.
+    /// `committed` in milliseconds since the Unix epoch.
     pub committed_ms: u64,
-    /// When the agent looked, by its own clock, RFC 3339.
+    /// Time at which the agent read the sources, by the agent's clock, RFC 3339.
     pub taken: String,
-    /// The same in milliseconds since 1970.
+    /// `taken` in milliseconds since the Unix epoch.
     pub taken_ms: u64,
     /// The agent's epoch.
     pub epoch: u64,
-    /// Counts how often the chain of keys was begun anew.
+    /// The key lineage, which increases each time a new chain of keys starts.
     pub lineage: u32,
-    /// Whether every source proved complete, and all that it needs is there.
+    /// Whether every source is complete and all required bundles are available.
     pub proved: bool,
-    /// Per source.
+    /// The status of each source.
     pub proofs: Vec<ProofView>,
-    /// Items in it.
+    /// Number of items.
     pub items: u64,
-    /// Their size, unsealed, in bytes.
+    /// Plaintext size of the items, in bytes.
     pub logical_bytes: u64,
-    /// Sealed bytes that it added.
+    /// Encrypted bytes that this backup added.
     pub added_bytes: u64,
-    /// A signed statement that nothing changed.
+    /// Whether the backup is only a signed statement that nothing changed.
     pub unchanged: bool,
-    /// Whether its manifest is full, not a delta.
+    /// Whether the manifest is full rather than incremental.
     pub full: bool,
-    /// The manifest's bundle id.
+    /// The manifest's bundle ID.
     pub manifest: Option<String>,
-    /// The full manifest that a delta is against.
+    /// The full manifest on which an incremental manifest is based.
     pub base_manifest: Option<String>,
-    /// The key bundle that opens it.
+    /// The key bundle that decrypts this backup.
     pub key_bundle: Option<String>,
-    /// That key bundle's wraps.
+    /// The wrapped keys for the key bundle.
     pub wraps: Option<String>,
-    /// Bundles that it needs and no coordinator has: with more than none it cannot be restored.
+    /// Number of required bundles that no coordinator stores. If nonzero, the backup cannot be
+    /// restored.
     pub absent_bundles: u64,
-    /// Bundles that it needs and that are in the bucket, as the fleet's log has it.
+    /// Number of required bundles that are in the bucket, according to the Raft log.
     pub bucket_bundles: u64,
-    /// When all of those were seen there, RFC 3339; none where nobody could look.
+    /// Time at which all of those bundles were seen in the bucket, RFC 3339. `None` if no
+    /// coordinator could check.
     pub bucket_seen: Option<String>,
-    /// Its place in the log; none of a point in a file.
+    /// The Raft log index, or `None` for a backup read from a file.
     pub log_index: Option<u64>,
-    /// Whether it is what a restore overwrote: taken later than the point it has the times of.
+    /// Whether this is a safety file, which is taken later than the backup whose metadata it
+    /// carries.
     #[serde(skip)]
     pub safety_file: bool,
-    /// All bundles that it needs; only where one point is shown.
+    /// All required bundles. Set only when a single backup is shown.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     pub bundles: Vec<BundleView>,
 }
 
-/// Whether a source proved complete.
+/// The backup status of one source.
 #[derive(Debug, Clone, Serialize)]
 pub struct ProofView {
     /// Kind of the source.
     pub source: String,
     /// `proved`, `unproved` or `failed`.
     pub state: &'static str,
-    /// Why it is not proved; empty if it is.
+    /// The reason why the source is not complete, or empty if it is.
     pub reason: String,
 }
 
-/// A bundle that a point needs.
+/// A bundle that a backup needs.
 #[derive(Debug, Clone, Serialize)]
 pub struct BundleView {
-    /// SHA-256 of its bytes.
+    /// SHA-256 hash of the bundle.
     pub id: String,
-    /// config, key, manifest or wraps.
+    /// `config`, `key`, `manifest` or `wraps`.
     pub kind: String,
-    /// Its size.
     pub bytes: u64,
-    /// Node ids of the coordinators known to hold it.
+    /// IDs of the coordinators that are known to store the bundle.
     pub holders: Vec<u64>,
-    /// It is in the bucket.
+    /// Whether the bundle is in the bucket.
     pub in_bucket: bool,
-    /// It came by the log: a majority of the coordinators has it, and is not named yet.
+    /// Whether the bundle was replicated through the Raft log. A quorum has it, but the holders are
+    /// not yet recorded.
     pub in_log: bool,
 }
 
@@ -138,8 +140,7 @@ impl From<&v1::Point> for PointView {
     }
 }
 
-/// A point as an exported file tells it. Which nodes hold its bundles, and its place in the log,
-/// are not in the file.
+/// Converts the backup metadata in an export, which has neither bundle holders nor a log index.
 impl From<&PointInfo> for PointView {
     fn from(info: &PointInfo) -> Self {
         let proofs: Vec<ProofView> = info.proofs.iter().map(ProofView::from).collect();
@@ -212,7 +213,7 @@ impl From<&v1::SourceProof> for ProofView {
         let state = match proof.state() {
             v1::ProofState::Proved => "proved",
             v1::ProofState::Failed => "failed",
-            // What a newer coordinator says and we do not know is not proved to us.
+            // Treat an unknown state from a newer coordinator as incomplete.
             v1::ProofState::Unproved | v1::ProofState::Unspecified => "unproved",
         };
         Self { source: proof.source.clone(), state, reason: stored_text::reason(&proof.reason) }
@@ -233,7 +234,7 @@ impl From<&v1::BundleInfo> for BundleView {
 }
 
 impl PointView {
-    /// What kind of point it is, in a word.
+    /// Returns the backup type in one word.
     #[must_use]
     pub const fn form(&self) -> &'static str {
         match (self.unchanged, self.full) {
@@ -267,12 +268,12 @@ impl PointView {
         }
     }
 
-    /// Whether nobody could look for what it has in the bucket.
+    /// Returns whether the backup has bundles in the bucket that no coordinator could check.
     const fn is_unseen(&self) -> bool {
         self.bucket_bundles > 0 && self.bucket_seen.is_none()
     }
 
-    /// All that is known of it, a line per fact.
+    /// Renders the backup's details, one per line.
     #[must_use]
     pub fn describe(&self, zone: &TimeZone) -> String {
         let taken = LogTime::from_millis(self.taken_ms);
@@ -346,11 +347,13 @@ impl PointView {
     }
 }
 
-/// Further apart than this, the agent's time of a point and the fleet's make a person wonder.
+/// Largest difference between the agent's timestamp and the commit time that causes no warning.
 const TIMES_APART_MAX_MS: u64 = 10 * 60 * 1000;
 
-/// What to say when a point was not committed about when it was taken. The time it was taken is
-/// the agent's clock and signed; the time it was committed is the fleet's, and what `--at` goes by.
+/// Returns a warning if a backup was taken long before or after it was committed.
+///
+/// `taken` comes from the agent's clock and is signed. `committed` comes from the coordinators and
+/// is the time that `--at` matches.
 #[must_use]
 pub fn times_apart(taken: LogTime, committed: LogTime) -> Option<String> {
     let (early, late) = (committed.millis_since(taken), taken.millis_since(committed));
@@ -372,7 +375,7 @@ pub fn times_apart(taken: LogTime, committed: LogTime) -> Option<String> {
     })
 }
 
-/// Points as a table, newest first.
+/// Renders backups as a table, newest first.
 #[must_use]
 pub fn point_rows(points: &[PointView], zone: &TimeZone, now: LogTime) -> String {
     let mut rows =

@@ -1,4 +1,4 @@
-//! Policies, and what a change of them or of labels comes to.
+//! Text and JSON output for retention policies and for the result of a policy or label change.
 
 mod verdicts;
 
@@ -19,7 +19,7 @@ pub(crate) use verdicts::{ClusterVerdictView, VerdictsView};
 #[derive(Debug, Clone, Serialize)]
 struct RuleView {
     rule: String,
-    /// Of `within`: seconds.
+    /// The rule's count, or a duration in seconds for `within`.
     number: u64,
     policy: String,
     line: u32,
@@ -36,13 +36,13 @@ impl RuleView {
         Rule::ALL.into_iter().find(|rule| rule.as_str() == self.rule)
     }
 
-    /// Its number as a file has it.
+    /// Formats the value as it is written in a policy file.
     fn shown(&self) -> String {
         self.known().map_or(self.number.to_string(), |rule| rule.show(self.number))
     }
 }
 
-/// Rules as a file has them, without the braces.
+/// Formats rules as they are written in a policy file, without the braces.
 fn rules_text<'a>(rules: impl Iterator<Item = &'a RuleView>) -> String {
     let all: Vec<_> = rules.map(|rule| format!("{}: {}", rule.rule, rule.shown())).collect();
     if all.is_empty() { "everything".to_owned() } else { all.join(", ") }
@@ -64,7 +64,7 @@ struct TermView {
 struct PolicyView {
     name: String,
     selector: Vec<TermView>,
-    /// How many it names now.
+    /// Number of clusters that the policy currently selects.
     clusters: u64,
     keep: Vec<RuleView>,
     points_most: u64,
@@ -137,13 +137,13 @@ impl SetView {
     }
 }
 
-/// What became of a change.
+/// The result of a policy or label change.
 #[derive(Debug, Serialize)]
 pub(crate) struct ChangeView {
-    /// Else it waits.
+    /// Whether the change took effect immediately. Otherwise it is pending.
     counts: bool,
     pub(crate) act: Option<u64>,
-    /// Absent while the act needs an approval.
+    /// Time at which the change takes effect, or `None` while it needs approval.
     due: Option<String>,
     #[serde(skip)]
     due_ms: u64,

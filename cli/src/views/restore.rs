@@ -1,4 +1,4 @@
-//! What a restore prints of each of its targets: what it will do there, and what it did.
+//! Text and JSON output for the plan and the result of each restore target.
 
 use std::borrow::Cow;
 use std::path::Path;
@@ -13,44 +13,44 @@ use serde_json::{Map, Value};
 
 use crate::output::count;
 
-/// A plan's lines are printed up to this many; `--dry-run` prints all.
+/// Maximum number of plan lines printed. `--dry-run` prints all lines.
 const LINES_MAX: usize = 20;
 
-/// What is told of one target beside its plan.
+/// The output for one target, in addition to its plan.
 #[derive(Default)]
 pub(crate) struct Told {
-    /// What would change, where that was asked for.
+    /// The differences, if they were requested.
     pub(crate) differences: Option<Vec<Difference>>,
-    /// What happened, or what the target said that would.
+    /// The result of the restore, or the result that the target predicts for a dry run.
     pub(crate) report: Option<Report>,
 }
 
-/// What was asked for, as far as it decides what is printed.
+/// The restore options that affect the output.
 #[derive(Clone, Copy)]
 pub(crate) struct Asked {
-    /// Whether nothing is to be changed.
+    /// Whether this is a preview that changes nothing.
     pub(crate) looks_only: bool,
     pub(crate) on_conflict: Policy,
 }
 
-/// The targets of a restore for programs.
+/// The JSON output for the targets of a restore.
 #[derive(Serialize)]
 #[serde(untagged)]
 pub(crate) enum TargetsView<'a> {
-    /// A directory alone, in a form of its own.
+    /// A single directory target, which has its own format.
     Directory(DirectoryView<'a>),
-    /// Any other one alone.
+    /// A single target of any other kind.
     One(TargetView<'a>),
     Several {
-        /// In the order in which they are restored.
+        /// The targets in restore order.
         targets: Vec<TargetView<'a>>,
     },
 }
 
-/// One target.
+/// The JSON output for one target.
 #[derive(Serialize)]
 pub(crate) struct TargetView<'a> {
-    /// Its kind.
+    /// The target's kind.
     target: &'static str,
     /// A path, or the name of a cluster in the kubeconfig.
     to: String,
@@ -58,10 +58,11 @@ pub(crate) struct TargetView<'a> {
     #[serde(skip_serializing_if = "Option::is_none")]
     context: Option<&'a str>,
     totals: Totals,
-    /// What people should know before it begins.
+    /// Warnings to review before the restore starts.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     warnings: Vec<String>,
-    /// Every item where only the plan was asked for; a real restore of many thousand says sums.
+    /// All planned items, for previews only. A real restore may have thousands of items, so it
+    /// reports only totals.
     #[serde(skip_serializing_if = "Option::is_none")]
     plan: Option<Vec<ItemView<'a>>>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -79,7 +80,7 @@ struct ItemView<'a> {
     #[serde(skip_serializing_if = "<[String]>::is_empty")]
     changes: &'a [String],
     bytes: u64,
-    /// Whether it is only there because something else needs it, as a directory what is in it.
+    /// Whether the item is included only because another item needs it, such as a parent directory.
     parent_only: bool,
 }
 
@@ -105,7 +106,7 @@ struct ReportView<'a> {
     details: &'a Map<String, Value>,
 }
 
-/// A directory that was the only target.
+/// The JSON output when a directory is the only target.
 #[derive(Serialize)]
 pub(crate) struct DirectoryView<'a> {
     to: String,
@@ -141,7 +142,7 @@ struct UnequalView<'a> {
 }
 
 impl<'a> TargetsView<'a> {
-    /// `has_directory`: whether one of them is a directory.
+    /// Builds the view. `has_directory` indicates whether one of the targets is a directory.
     pub(crate) fn of(
         plan: &'a Plan<'_>,
         told: &'a [Told],
@@ -165,7 +166,7 @@ impl<'a> TargetsView<'a> {
 }
 
 impl<'a> TargetView<'a> {
-    /// `by_word`: reasons are told by the target's words for programs.
+    /// Builds the view. If `by_word` is set, reasons use the target's machine-readable identifiers.
     fn of(part: &'a dyn Part, told: &'a Told, asked: Asked, by_word: bool) -> Self {
         let reason = |text: &'a str, cause: Option<&'static str>| match cause {
             Some(cause) if by_word => cause,
@@ -231,11 +232,12 @@ impl<'a> ReportView<'a> {
     }
 }
 
-/// The plan for people: what would surprise first, then all in the order in which it happens.
+/// Renders the plan as text: conflicts first, then the other items in restore order.
 pub(crate) fn plan_lines(part: &dyn Part, all: bool) -> String {
     let limit = if all { usize::MAX } else { LINES_MAX };
-    // What is only created needs no line each, nor do the times of directories; the sums say how many they
-    // are. The target itself was somebody's before.
+    // By default, created items and adjustments such as directory timestamps appear only in the
+    // totals. An adjustment to the target root is always shown, because the root existed before the
+    // restore.
     let is_shown = |planned: &Planned<'_>| match planned.action {
         Action::Unchanged => false,
         Action::Create => all,
@@ -287,7 +289,7 @@ fn totals_line(totals: &Totals) -> String {
     )
 }
 
-/// Why something is done, and where only a part of it is concerned, what is done.
+/// Formats the reason for an action and, for a partial update, the changes.
 fn why(planned: &Planned<'_>) -> String {
     let (reason, changes) = (plain(planned.reason), plain(&planned.changes.join(", ")));
     match planned.action {
@@ -322,7 +324,7 @@ const fn outcome_word(outcome: Outcome) -> &'static str {
     }
 }
 
-/// What follows the plans, of the point of this name.
+/// Renders the output that follows the plans: differences, item outcomes and summaries.
 pub(crate) fn end_lines(point: &str, plan: &Plan<'_>, told: &[Told], asked: Asked) -> String {
     let mut text = String::new();
     for (part, told) in plan.parts().zip(told) {
@@ -353,7 +355,7 @@ pub(crate) fn end_lines(point: &str, plan: &Plan<'_>, told: &[Told], asked: Aske
     text
 }
 
-/// Whether something else is there, and stays.
+/// Returns whether the item is skipped although the target has different content.
 fn is_left_different(planned: &Planned<'_>) -> bool {
     planned.action == Action::Skip && planned.left_out.is_none()
 }
@@ -366,7 +368,7 @@ fn difference_lines(difference: &Difference) -> String {
     format!("{action} {path}\n{lines}")
 }
 
-/// Where nothing was done, the plan has said what would be; news is only what the target refuses.
+/// Renders item outcomes. A preview shows only problems that the plan has not already reported.
 fn item_lines(part: &dyn Part, report: &Report, asked: Asked) -> String {
     let conflicts = part.planned().filter(|planned| planned.action == Action::Conflict);
     let conflicts: std::collections::BTreeSet<&[u8]> =
@@ -384,7 +386,7 @@ fn item_lines(part: &dyn Part, report: &Report, asked: Asked) -> String {
     report.items.iter().filter(is_news).map(line).collect()
 }
 
-/// What was done at one target.
+/// Renders the summary for one target.
 fn report_lines(point: &str, to: &str, report: &Report, skipped: u64) -> String {
     let mut text = match &report.kept {
         Some(Kept::Point(point)) => {
@@ -404,7 +406,7 @@ fn report_lines(point: &str, to: &str, report: &Report, skipped: u64) -> String 
         ByteCount::new(report.bytes_written),
         count(report.compared, "item"),
         match bad {
-            // What is skipped is not compared.
+            // Skipped items are not compared.
             0 if skipped > 0 => " and equal".to_owned(),
             0 => ", all equal".to_owned(),
             bad => format!(", {bad} with problems"),
@@ -414,7 +416,7 @@ fn report_lines(point: &str, to: &str, report: &Report, skipped: u64) -> String 
     text
 }
 
-/// Tells of items that are left as they are, where that was asked for.
+/// Formats the number of differing items that `--on-conflict skip` left unchanged.
 fn skipped_line(skipped: u64) -> String {
     let (are, was) = if skipped == 1 { ("is", "was") } else { ("are", "were") };
     match skipped {

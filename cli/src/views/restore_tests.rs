@@ -76,7 +76,7 @@ fn a_plan_says_what_of_attributes_is_set() {
     }
 }
 
-/// A target with one item, of any kind.
+/// A fake target of the given kind with a single item.
 struct OneItem(&'static str);
 
 impl Part for OneItem {
@@ -122,7 +122,7 @@ impl Part for OneItem {
     }
 }
 
-/// Programs read these since the first release: fields may be added, and none may go.
+/// Scripts have parsed this JSON since the first release. Fields may be added but never removed.
 #[test]
 fn json_of_a_restore_keeps_its_form() {
     let told = || {

@@ -1,4 +1,5 @@
-//! The end of `status`: the problems, worst last, then one sentence on whether every cluster has a good backup.
+//! The health summary at the end of `strongroom status`: the problems, most severe last, then one
+//! sentence on whether every cluster has a recent complete backup.
 
 use std::collections::BTreeSet;
 
@@ -13,44 +14,46 @@ use super::{ClusterView, FindingView, NodeView, StatusView};
 use crate::output::count;
 use crate::when;
 
-/// A proved point of this age is too old.
+/// Age at which a complete backup is no longer considered recent.
 const DAY_MS: u64 = 24 * 60 * 60 * 1000;
-/// Clusters that the sentence names.
+/// Maximum number of cluster names in the summary.
 const NAMED_MAX: usize = 3;
-/// Needs that leave room on a screen for the sentence.
+/// Maximum number of problems shown by default, so that they fit on screen with the summary.
 const SHOWN_MAX: usize = 10;
 
 const GOOD_BACKUP: &str = "complete backup from the last 24 hours";
 
-/// Something that a person has to do, or at least to know.
+/// A problem or notice that needs the user's attention.
 #[derive(Debug, Clone, Serialize)]
 pub struct Need {
     /// `info`, `warning` or `critical`.
     pub severity: &'static str,
-    /// What is so.
+    /// Description of the problem.
     pub what: String,
-    /// What to do, with its command.
+    /// Suggested fix, including the command to run.
     pub help: String,
-    /// Among those of one severity: coordinators, clusters that are behind, findings; then the oldest.
+    /// Sort key within a severity: coordinators, then clusters, then findings, with the oldest
+    /// first.
     #[serde(skip)]
     place: (u8, u64),
 }
 
-/// See the module.
+/// The fleet's problems and a one-sentence summary of its backup health.
 #[derive(Debug, Clone, Serialize)]
 pub struct Standing {
-    /// The sentence.
     pub summary: String,
-    /// Clusters that are not revoked and have no proved point of less than a day ago, worst first.
+    /// Clusters that are not revoked and have no complete backup from the last 24 hours, worst
+    /// first.
     pub clusters_behind: Vec<String>,
-    /// Other clusters whose newest backup is empty, damaged, or follows a loss that is still open.
+    /// Other clusters whose newest backup is empty or damaged, or that have an open data loss
+    /// finding.
     pub clusters_with_loss: Vec<String>,
-    /// Worst first.
+    /// The problems, most severe first.
     pub needs: Vec<Need>,
 }
 
 impl ClusterStatusView {
-    /// When the newest point was committed that is known to be good; `None`: it has none.
+    /// Returns the commit time of the newest backup that is known to be good, if there is one.
     pub(super) fn good_ms(&self) -> Option<u64> {
         let good = self.newest_proved.as_ref().filter(|point| point.condition() == "complete");
         good.map(|point| point.committed_ms)
@@ -144,7 +147,7 @@ fn of_finding(finding: &FindingView, zone: &TimeZone) -> Need {
     }
 }
 
-/// The first few names, and how many more there are.
+/// Formats the first few names and the number of remaining names.
 pub fn first_names(names: &[String]) -> String {
     let named = names[..names.len().min(NAMED_MAX)].join(", ");
     match names.len().saturating_sub(NAMED_MAX) {
@@ -153,7 +156,8 @@ pub fn first_names(names: &[String]) -> String {
     }
 }
 
-/// `suspect` clusters have a recent good backup, but their newest one is empty, damaged or has lost data.
+/// Builds the summary sentence. `suspect` clusters have a recent good backup, but their newest one
+/// is empty, damaged or has lost data.
 fn sentence(all: usize, behind: &[String], suspect: &[String], revoked: usize) -> String {
     let mut sentence = match (all, behind) {
         (0, _) if revoked == 0 => return "no clusters are enrolled".to_owned(),
@@ -181,7 +185,7 @@ fn sentence(all: usize, behind: &[String], suspect: &[String], revoked: usize) -
 }
 
 impl Standing {
-    /// `now` is wall-clock time, as for [`StatusView::describe`].
+    /// Builds the summary. `now` is wall-clock time, as for [`StatusView::describe`].
     #[must_use]
     pub fn of(status: &StatusView, zone: &TimeZone, now: LogTime) -> Self {
         let now = now.max(LogTime::from_millis(status.log_time_ms));
@@ -210,7 +214,7 @@ impl Standing {
 
         let voters = status.nodes.iter().filter(|node| node.voter);
         let (there, voters) = (voters.clone().filter(|n| n.reachable).count(), voters.count());
-        // An answer that is not stale was confirmed by one.
+        // A response that is not stale was confirmed by a quorum.
         let has_majority = !status.stale || voters == 0 || there > voters / 2;
         let is_found = |node: &NodeView| {
             let of_it = |finding: &&FindingView| finding.node_id == Some(node.node_id);
@@ -251,13 +255,14 @@ impl Standing {
         Self { summary, clusters_behind, clusters_with_loss, needs }
     }
 
-    /// The problems, worst last, and then the summary: the end of the output cannot scroll away.
+    /// Renders the problems, most severe last, and then the summary. The end of the output stays on
+    /// screen.
     #[must_use]
     pub fn describe(&self, all: bool) -> String {
         format!("{}\n{}\n", self.describe_needs(all), plain(&self.summary))
     }
 
-    /// The problems, worst last. Without `all`, only the worst few.
+    /// Renders the problems, most severe last. Unless `all` is set, only the most severe are shown.
     #[must_use]
     pub fn describe_needs(&self, all: bool) -> String {
         if self.needs.is_empty() {
@@ -298,7 +303,7 @@ mod tests {
         }
     }
 
-    /// With a proved point of this age, if any.
+    /// Builds a cluster status, with a complete backup of the given age if there is one.
     fn cluster(name: &str, age_ms: Option<u64>) -> v1::ClusterStatus {
         let proved = age_ms.map(|age_ms| point(name, 1, age_ms, v1::ProofState::Proved));
         v1::ClusterStatus {

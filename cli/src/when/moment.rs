@@ -1,5 +1,7 @@
-//! The moment that an option means: what was written, in the person's zone, and only where the
-//! option can use it. The present is handed in.
+//! Resolves the value of a time flag to a timestamp.
+//!
+//! The value is interpreted in the user's time zone and checked against the range that the flag
+//! accepts. The caller supplies the current time.
 
 use jiff::civil::{Date, DateTime};
 use jiff::tz::{AmbiguousOffset, Offset, TimeZone};
@@ -8,40 +10,39 @@ use proto_types::LogTime;
 
 use super::words::{self, Clock, Day, Written};
 
-/// What is accepted, for messages.
+/// The accepted formats, for error messages.
 const EXPECTED: &str = "use a time such as 2026-12-24 14:05 (optionally with a UTC offset), \
                         24.12.2026, 14:05, yesterday 14:05 or 2h ago";
-/// The fleet's clocks may be ahead of this machine's, and a table shows their time.
+/// How far in the future a time may be. Tables show the coordinators' time, which may be ahead of
+/// the local clock.
 const AHEAD_MILLIS_MAX: i64 = 60_000;
 
-/// What an option does with a moment, and so what a whole day or second means there.
+/// How a flag uses a time. This determines which end of a whole day or second is selected.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Sense<'a> {
-    /// The state of then: a day means its end. Only what was can be found.
+    /// The state at that time. A date means the end of that day. Future times are rejected.
     AsOf,
-    /// All from then on: a day means its beginning.
+    /// The start of a range. A date means the start of that day.
     Since,
-    /// All up to then, from where that began: a day means its end.
+    /// The end of a range, with the range's start if there is one. A date means the end of that
+    /// day.
     Until(Option<&'a Moment>),
-    /// Something ends then: a day is still in it. Only what comes can be waited for.
+    /// An expiry time. A date includes the whole day. Past times are rejected.
     Deadline,
 }
 
-/// A moment as it was understood.
+/// A parsed time argument.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Moment {
-    /// By the clocks of everybody.
+    /// The absolute timestamp.
     pub time: LogTime,
-    /// For people, with its offset.
+    /// The display form, including the UTC offset.
     pub said: String,
-    /// Whether it was written with a time of day.
+    /// Whether the input included a time of day.
     has_clock: bool,
 }
 
-/// Reads a moment for an option.
-///
-/// # Errors
-/// A sentence that says what is wrong with it, and how to write it.
+/// Parses the value of a time flag.
 pub fn read(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<Moment, String> {
     let wrong = |what: String| format!("invalid time {text:?}: {what}; {EXPECTED}");
     let trimmed = text.trim();
@@ -78,7 +79,7 @@ pub fn read(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<Moment, String>
     Ok(Moment { time: LogTime::from_millis(time), said, has_clock })
 }
 
-/// The present, an age, a time to come, or a count since 1970.
+/// Parses `now`, a relative time in the past or future, or a Unix timestamp.
 fn relative(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<Option<Timestamp>, String> {
     let lower = lower(text);
     if lower == "now" {
@@ -87,7 +88,7 @@ fn relative(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<Option<Timestam
     if let Some(time) = count(&lower) {
         return Ok(Some(time));
     }
-    // Without a unit it is a time of day, which a length of time may look like, too.
+    // Require a unit, because a time of day can also parse as a duration.
     let span = |text: &str| {
         let span = text.trim().parse::<Span>().ok().filter(|span| !span.is_negative());
         span.filter(|_| text.contains(|c: char| c.is_ascii_alphabetic()))
@@ -113,8 +114,10 @@ fn relative(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<Option<Timestam
     }
 }
 
-/// In lower-case letters, as units are read. Of them only `M` and `m` are two, months and minutes, as for
-/// systemd; `PT6M` says by itself which it is.
+/// Lowercases the text for duration parsing.
+///
+/// As in systemd, the unit `M` means months and `m` means minutes, so `M` becomes `mo`. ISO 8601
+/// durations such as `PT6M` are already unambiguous.
 fn lower(text: &str) -> String {
     let mut lower = String::with_capacity(text.len());
     for (at, c) in text.char_indices() {
@@ -130,7 +133,7 @@ fn lower(text: &str) -> String {
     lower
 }
 
-/// `@1795269930`, or seconds or milliseconds as programs print them.
+/// Parses `@1795269930`, or a plain Unix timestamp in seconds or milliseconds.
 fn count(text: &str) -> Option<Timestamp> {
     let digits = text.strip_prefix('@').unwrap_or(text);
     let number: i64 = digits.parse().ok().filter(|_| !digits.starts_with(['+', '-']))?;
@@ -142,7 +145,7 @@ fn count(text: &str) -> Option<Timestamp> {
     }
 }
 
-/// The first and the last millisecond of what was written.
+/// Returns the first and last millisecond of the period that the input denotes.
 fn absolute(
     written: &Written,
     sense: Sense<'_>,
@@ -151,7 +154,8 @@ fn absolute(
     let zone = written.zone.as_ref().unwrap_or_else(|| now.time_zone());
     let today = now.with_time_zone(zone.clone()).date();
     let is_to_come = sense == Sense::Deadline;
-    // On that day, roughly: which day is meant does not hang on an hour that was skipped.
+    // An approximate comparison is enough: the choice of day does not depend on an hour that DST
+    // skipped.
     let is_by = |date: Date, clock: Clock, limit: Timestamp| {
         let time = zone.to_timestamp(date.to_datetime(clock.time));
         time.is_ok_and(|time| time <= limit)
@@ -164,7 +168,8 @@ fn absolute(
         (None, None) => return Err(format!("it has no date and no time of day; {EXPECTED}")),
         (Some(Day::Date(date)), _) => date,
         (Some(Day::FromToday(number)), _) => days(today, number)?,
-        // The end of what began at a time of day is the next one from there on; else it is today's.
+        // If the range starts at a time of day, it ends at the next occurrence of this time.
+        // Otherwise it ends today.
         (None, Some(clock)) if let Sense::Until(since) = sense => {
             let since = since.filter(|since| since.has_clock);
             match since.and_then(|since| super::timestamp(since.time)) {
@@ -175,7 +180,7 @@ fn absolute(
                 None => today,
             }
         }
-        // The last time that the clock showed it, or the next.
+        // Use the most recent occurrence of this time, or the next one for a deadline.
         (None, Some(clock)) => match (is_to_come, is_reached(today, clock)) {
             (false, false) => days(today, -1)?,
             (true, true) => days(today, 1)?,
@@ -201,12 +206,12 @@ fn absolute(
         return Ok((start(date)?, start(days(date, 1)?)? - 1.millisecond()));
     };
     let time = in_zone(date.to_datetime(clock.time), zone)?;
-    // Tables print whole seconds: what one shows as 14:05:30 is found by 14:05:30.
+    // Tables print whole seconds, so the input 14:05:30 must match anything displayed as 14:05:30.
     let last = if clock.is_exact { time } else { time + 999.milliseconds() };
     Ok((time, last))
 }
 
-/// A local time, where it was there once.
+/// Converts a local time to a timestamp. Fails if a clock change skipped or repeated that time.
 fn in_zone(time: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
     let at = |offset: Offset| time.strftime("%Y-%m-%d %H:%M:%S").to_string() + &offset.to_string();
     let found = zone.to_ambiguous_timestamp(time);
@@ -230,7 +235,7 @@ fn in_zone(time: DateTime, zone: &TimeZone) -> Result<Timestamp, String> {
     found.unambiguous().map_err(|_| "it is out of range".to_owned())
 }
 
-/// The moment in the person's zone, and how far away it is.
+/// Formats a timestamp in the user's time zone, with its distance from the current time.
 fn said(time: Timestamp, now: &Zoned) -> String {
     let local = time.to_zoned(now.time_zone().clone());
     let millis = |time: Timestamp| {

@@ -4,7 +4,7 @@ fn present(text: &str, zone: &str) -> Zoned {
     text.parse::<Timestamp>().unwrap().in_tz(zone).unwrap()
 }
 
-/// A Thursday, 15:00:00.250 in Berlin.
+/// Returns a fixed time: a Thursday, 15:00:00.250 in Berlin.
 fn now() -> Zoned {
     present("2026-12-24T14:00:00.250Z", "Europe/Berlin")
 }
@@ -16,7 +16,7 @@ fn found(text: &str, sense: Sense<'_>, now: &Zoned) -> Result<String, String> {
 #[test]
 fn moments_are_taken_as_people_write_them() {
     for (text, expected) in [
-        // As programs print them.
+        // Machine-readable formats.
         ("2026-11-21T14:05:30Z", "2026-11-21T14:05:30.999Z"),
         ("2026-11-21t14:05:30z", "2026-11-21T14:05:30.999Z"),
         ("2026-11-21T14:05:30.125Z", "2026-11-21T14:05:30.125Z"),
@@ -28,7 +28,7 @@ fn moments_are_taken_as_people_write_them() {
         ("@1795269930", "2026-11-21T14:05:30.000Z"),
         ("1795269930", "2026-11-21T14:05:30.000Z"),
         ("1795269930125", "2026-11-21T14:05:30.125Z"),
-        // `date -R`, and what `date` prints in several languages and years.
+        // Output of `date -R`, and of `date` in several locales and versions.
         ("Sat, 21 Nov 2026 14:05:30 +0100", "2026-11-21T13:05:30.999Z"),
         ("Sat, 21 Nov 2026 14:05:30 +0000 (UTC)", "2026-11-21T14:05:30.999Z"),
         ("Sat Nov 21 14:05:30 UTC 2026", "2026-11-21T14:05:30.999Z"),
@@ -36,10 +36,10 @@ fn moments_are_taken_as_people_write_them() {
         ("Wed Jul  1 14:05:30 CEST 2026", "2026-07-01T12:05:30.999Z"),
         ("Sat Nov 21 02:05:30 PM CET 2026", "2026-11-21T13:05:30.999Z"),
         ("Sat 21 Nov 14:05:30 CET 2026", "2026-11-21T13:05:30.999Z"),
-        // A table, and this program's own note.
+        // The formats of strongroom's own tables and messages.
         ("2026-11-21 14:05:30", "2026-11-21T13:05:30.999Z"),
         ("2026-11-21 14:05:30 +01:00 (33d ago)", "2026-11-21T13:05:30.999Z"),
-        // A date and its time.
+        // A date with a time of day.
         ("2020-01-01 00:50:30", "2019-12-31T23:50:30.999Z"),
         ("2026-12-01 00:49", "2026-11-30T23:49:00.999Z"),
         ("2026-12-01T00:49", "2026-11-30T23:49:00.999Z"),
@@ -50,13 +50,13 @@ fn moments_are_taken_as_people_write_them() {
         ("2026-11-21 14:05-0500", "2026-11-21T19:05:00.999Z"),
         ("2026-11-21 14:05 UTC+1", "2026-11-21T13:05:00.999Z"),
         ("2026-11-21 14:05 UTC+5:30", "2026-11-21T08:35:00.999Z"),
-        // An offset and the name of its zone, as Go prints them.
+        // An offset followed by a zone name, as Go prints them.
         ("2026-12-23 10:00:00 +0000 UTC", "2026-12-23T10:00:00.999Z"),
         ("2026-12-23 10:00:00.25 +0100 CET m=+0.000012", "2026-12-23T09:00:00.250Z"),
         ("2026-12-23 10:00:00 -0300 -03", "2026-12-23T13:00:00.999Z"),
         ("2026-12-23 10:00 EST America/New_York", "2026-12-23T15:00:00.999Z"),
         ("2026-12-23T10:00:00Z[Europe/Berlin]", "2026-12-23T10:00:00.999Z"),
-        // In brackets: a zone, a time, or a comment.
+        // A zone, a time or a comment in parentheses.
         ("December 23, 2026, 10:00:30 (UTC-05:00)", "2026-12-23T15:00:30.999Z"),
         ("2026-12-23 10:00 (UTC)", "2026-12-23T10:00:00.999Z"),
         ("2026-12-23 10:00 (America/New_York)", "2026-12-23T15:00:00.999Z"),
@@ -75,7 +75,7 @@ fn moments_are_taken_as_people_write_them() {
         ("December 24th, 2026 at 2:05pm", "2026-12-24T13:05:00.999Z"),
         ("24-Dec-2026 12:05 a.m.", "2026-12-23T23:05:00.999Z"),
         ("24. Dec. 2026 12:05 PM", "2026-12-24T11:05:00.999Z"),
-        // Of these days.
+        // Times relative to today.
         ("14:05", "2026-12-24T13:05:00.999Z"),
         ("2pm", "2026-12-24T13:00:00.999Z"),
         ("23:30", "2026-12-23T22:30:00.999Z"),
@@ -92,12 +92,12 @@ fn moments_are_taken_as_people_write_them() {
         ("90 Minutes ago", "2026-12-24T12:30:00.250Z"),
         ("1 day, 2 hours ago", "2026-12-23T12:00:00.250Z"),
         ("3 months ago", "2026-09-24T13:00:00.250Z"),
-        // The only unit whose case says something.
+        // `M` is the only case-sensitive unit.
         ("3M ago", "2026-09-24T13:00:00.250Z"),
         ("3m ago", "2026-12-24T13:57:00.250Z"),
         ("1D 2H 3 MIN ago", "2026-12-23T11:57:00.250Z"),
         ("PT3M ago", "2026-12-24T13:57:00.250Z"),
-        // Days: to their ends.
+        // A date resolves to the end of that day.
         ("2026-12-01", "2026-12-01T22:59:59.999Z"),
         ("24.12.2026", "2026-12-24T22:59:59.999Z"),
         ("yesterday", "2026-12-23T22:59:59.999Z"),
@@ -135,7 +135,7 @@ fn what_is_no_moment_or_could_be_two_is_refused_by_its_name() {
         ("2026-12-01 10:00 UTC CET", "contradicts an earlier part"),
         ("2026-12-01 10:00 +0100 UTC", "two time zones"),
         ("2026-12-01 10:00 (Eastern Standard Time)", "unrecognized word \"Eastern\""),
-        // No place has such an offset.
+        // No time zone has these offsets.
         ("2026-12-23 09:00-17:00", "-17:00 is not a valid UTC offset"),
         ("2026-12-23 09:00-10:30", "-10:30 is not a valid UTC offset"),
         ("2026-12-23 09:00 +15", "+15 is not a valid UTC offset"),
@@ -143,7 +143,7 @@ fn what_is_no_moment_or_could_be_two_is_refused_by_its_name() {
         ("ago", "duration is not valid"),
         ("-2h ago", "duration is not valid"),
         ("1969-12-31T00:00:00Z", "before 1970"),
-        // What is to come holds nothing yet.
+        // Future times are rejected.
         ("2026-12-24 16:00", "2026-12-24 16:00:00 +01:00 (in 60min) is in the future"),
         ("tomorrow", "is in the future"),
         ("in 2h", "is in the future"),
@@ -165,7 +165,7 @@ fn a_day_and_a_second_mean_what_the_option_is_for() {
         ("2027-06-30", Deadline, Ok("2027-06-30T21:59:59.999Z")),
         ("2026-12-01 14:05:30", Since, Ok("2026-12-01T13:05:30.000Z")),
         ("2026-12-01 14:05:30", Until(None), Ok("2026-12-01T13:05:30.999Z")),
-        // The next time that a clock or a calendar shows it.
+        // A deadline uses the next occurrence of a time or weekday.
         ("16:00", Deadline, Ok("2026-12-24T15:00:00.999Z")),
         ("14:00", Deadline, Ok("2026-12-25T13:00:00.999Z")),
         ("monday", Deadline, Ok("2026-12-28T22:59:59.999Z")),
@@ -189,7 +189,7 @@ fn a_day_and_a_second_mean_what_the_option_is_for() {
             Err(place) => assert!(moment.clone().unwrap_err().contains(place), "{moment:?}"),
         }
     }
-    // The end of a range goes on from its beginning, and may be still to come.
+    // The end of a range is resolved relative to its start, and may be in the future.
     for (since, until, expected) in [
         (None, "18:00", "2026-12-24T17:00:00.999Z"),
         (None, "14:00", "2026-12-24T13:00:00.999Z"),
@@ -205,7 +205,7 @@ fn a_day_and_a_second_mean_what_the_option_is_for() {
         let found = found(until, Until(since.as_ref()), &now());
         assert_eq!(found.as_deref(), Ok(expected), "{since:?} to {until}");
     }
-    // The fleet's clocks may be a little ahead of this one.
+    // The coordinators' clocks may be slightly ahead of the local clock.
     assert!(read("2026-12-24T14:00:30Z", AsOf, &now()).is_ok());
 }
 
@@ -225,7 +225,7 @@ fn a_local_time_that_was_skipped_or_came_twice_is_not_guessed() {
         assert!(refused.contains(written), "{refused}");
         assert_eq!(found(written, Sense::AsOf, &winter).as_deref(), Ok(expected));
     }
-    // `date` says which of the two it was; a day has them both.
+    // The zone abbreviation from `date` selects one occurrence. A whole day includes both.
     for (text, expected) in [
         ("Sun Oct 25 02:30:00 CEST 2026", "2026-10-25T00:30:00.999Z"),
         ("Sun Oct 25 02:30:00 CET 2026", "2026-10-25T01:30:00.999Z"),

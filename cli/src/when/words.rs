@@ -1,5 +1,7 @@
-//! The words of a moment, in any order: which day, which time of it, where. Pure; what an option
-//! makes of them is not decided here. What could be read in two ways is refused by its name.
+//! Parses free-form text into a date, a time of day and a time zone, which may appear in any order.
+//!
+//! Parsing is pure and does not depend on the flag that uses the result. Ambiguous input is
+//! rejected with a specific error.
 
 use jiff::Zoned;
 use jiff::civil::{Date, Time, Weekday};
@@ -8,25 +10,25 @@ use jiff::tz::{Offset, TimeZone};
 
 const UTC_NAMES: [&str; 2] = ["UTC", "GMT"];
 
-/// A day as it was written.
+/// A day as it was specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Day {
     Date(Date),
-    /// So many days after today, or before.
+    /// An offset in days from today.
     FromToday(i32),
-    /// The nearest one that an option can mean.
+    /// The nearest such weekday in the direction that the flag allows.
     Weekday(Weekday),
 }
 
-/// A time of day as it was written.
+/// A time of day as it was specified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Clock {
     pub(super) time: Time,
-    /// Whether it has a fraction, and does not mean its whole second.
+    /// Whether the time has fractional seconds. Otherwise it denotes the whole second.
     pub(super) is_exact: bool,
 }
 
-/// What was written.
+/// The parsed components of a time argument.
 #[derive(Debug, Default, PartialEq)]
 pub(super) struct Written {
     pub(super) day: Option<Day>,
@@ -34,28 +36,29 @@ pub(super) struct Written {
     pub(super) zone: Option<TimeZone>,
 }
 
-/// Parts of a date that stand in words of their own, as in `Thu Dec 24 14:05:30 CET 2026`.
+/// Parser state. Collects date components that are separate words, as in
+/// `Thu Dec 24 14:05:30 CET 2026`.
 #[derive(Default)]
 struct Reader {
     written: Written,
     weekday: Option<Weekday>,
     month: Option<i8>,
     day: Option<i8>,
-    /// A number after that of the day: `24 Dec 2026 2 pm`.
+    /// A number that follows the day of the month, as in `24 Dec 2026 2 pm`.
     hour: Option<i8>,
     year: Option<i16>,
-    /// It is exact, whatever name of its zone stands beside it.
+    /// An explicit UTC offset, which takes precedence over a zone name.
     offset: Option<Offset>,
-    /// Of a clock of twelve hours: the afternoon.
+    /// Whether a 12-hour time is in the afternoon.
     is_pm: Option<bool>,
-    /// Not known before the date is.
+    /// A time zone abbreviation, which cannot be resolved until the date is known.
     abbreviation: Option<String>,
 }
 
-/// Reads the words of a moment. Abbreviations of time zones are known where the present is.
+/// Parses `text`. Time zone abbreviations are resolved in the time zone of `now` unless `text`
+/// names a zone.
 ///
-/// # Errors
-/// What is not understood, or can mean two things: the cause, to follow `invalid time "...": `.
+/// An error contains only the cause, to be appended to `invalid time "...": `.
 pub(super) fn read(text: &str, now: &Zoned) -> Result<Written, String> {
     if is_range(text) {
         return Err("expected a single time, not a range".to_owned());
@@ -64,8 +67,8 @@ pub(super) fn read(text: &str, now: &Zoned) -> Result<Written, String> {
         text.strip_suffix(')').and_then(|text| text.rsplit_once('(')).unwrap_or((text, ""));
     let mut reader = Reader::default();
     split(text).iter().try_for_each(|word| reader.take(word))?;
-    // A comment says how long ago it was, as our own tables do, or is the name of a zone whose offset
-    // was there, as in mails. Anything else in brackets is meant.
+    // Ignore parenthesized text if it is a relative time, as in strongroom's own output, or a zone
+    // name after an explicit offset, as in email headers. Parse any other parenthesized text.
     let is_comment = behind.ends_with(" ago")
         || behind.starts_with("in ")
         || (reader.offset.is_some() && !behind.contains(|c: char| c.is_ascii_digit()));
@@ -75,13 +78,15 @@ pub(super) fn read(text: &str, now: &Zoned) -> Result<Written, String> {
     reader.finish(now)
 }
 
-/// `09:00-10:00`: with no day, the end of a range and no offset.
+/// Returns whether `text` looks like `09:00-10:00`. Without a date, the second part is the end of a
+/// range rather than a UTC offset.
 fn is_range(text: &str) -> bool {
     let is_time = |text: &str| strptime("%H:%M", text).is_some();
     text.split_once(['-', '\u{2013}']).is_some_and(|(from, to)| is_time(from) && is_time(to))
 }
 
-/// Words, with the parts of `2026-12-24T14:05:30+01:00[Europe/Berlin]` and `2:05pm` apart.
+/// Splits `text` into words, including the components of `2026-12-24T14:05:30+01:00[Europe/Berlin]`
+/// and `2:05pm`.
 fn split(text: &str) -> Vec<String> {
     let mut words = Vec::new();
     for word in text.split([' ', '\t', '\n', '\u{a0}', '\u{202f}', '[', ']', '(', ')']) {
@@ -97,7 +102,7 @@ fn split(text: &str) -> Vec<String> {
         // `20261224T140530Z`
         let is_basic = date.len() == 8 && !rest.contains(':');
         let rest = if is_basic { with_colons(&rest) } else { rest };
-        // A time of day with something behind it; a date has other signs between its digits.
+        // Split a suffix off a time of day. Dates use different separators between their digits.
         let end = rest.find(|c: char| !c.is_ascii_digit() && !":.,".contains(c));
         let is_time =
             |end: &usize| *end > 0 && (rest[..*end].contains(':') || half(&rest[*end..]).is_some());
@@ -134,7 +139,7 @@ impl Reader {
         let lower = word.to_ascii_lowercase();
         let from_today = match lower.as_str() {
             "at" | "on" => return Ok(()),
-            // Go prints its monotonic clock, too.
+            // Go also prints its monotonic clock reading.
             other if other.starts_with("m=") => return Ok(()),
             "yesterday" => Some(-1),
             "today" => Some(0),
@@ -145,7 +150,7 @@ impl Reader {
             return set(&mut self.written.day, Day::FromToday(days), twice);
         }
         if let Some(is_pm) = half(word) {
-            // `2 pm`: the number before it was no day.
+            // In `2 pm`, the preceding number is an hour rather than a day.
             if self.written.clock.is_none()
                 && let Some(hour) = self.hour.take().or_else(|| self.day.take())
             {
@@ -197,7 +202,8 @@ impl Reader {
         let offset = UTC_NAMES.iter().find_map(|name| upper.strip_prefix(name)).unwrap_or(&upper);
         if offset == "Z" || offset.starts_with(['+', '-']) {
             let offset = if offset == "Z" { Offset::UTC } else { read_offset(offset, word)? };
-            // Where a zone has no abbreviation, programs print its offset in that place, too.
+            // For a zone without an abbreviation, programs print the offset a second time in its
+            // place.
             return match self.offset.replace(offset) {
                 Some(before) if before != offset => Err(twice()),
                 _ => Ok(()),
@@ -300,7 +306,7 @@ fn no_day(word: &str) -> String {
     format!("the date {word} does not exist")
 }
 
-/// `24.`, `24th`
+/// Returns whether `word` is an ordinal such as `24.` or `24th`.
 fn is_ordinal(word: &str) -> bool {
     let end = word.trim_start_matches(|c: char| c.is_ascii_digit());
     let digits = word.len() - end.len();
@@ -315,7 +321,7 @@ fn clock(text: &str, word: &str) -> Result<Clock, String> {
     Ok(Clock { time, is_exact: text.contains('.') })
 }
 
-/// A date of digits. Where day and month could be exchanged, nobody guesses.
+/// Parses a numeric date. Fails if the order of day and month is ambiguous.
 fn date(word: &str) -> Result<Date, String> {
     let parts: Vec<&str> = word.split(['-', '.', '/']).collect();
     let (is_year_first, is_year_last) =
@@ -348,8 +354,9 @@ fn date(word: &str) -> Result<Date, String> {
     .ok_or_else(|| no_day(word))
 }
 
-/// `+01:00`, `+0100`, `+01`, `+1`, `+5:30`. What no place has is something else: the end of a range of
-/// times looks like it.
+/// Parses a UTC offset: `+01:00`, `+0100`, `+01`, `+1` or `+5:30`.
+///
+/// Rejects offsets that no time zone uses, because the end of a time range has the same syntax.
 fn read_offset(text: &str, word: &str) -> Result<Offset, String> {
     let text = match text.as_bytes() {
         [_, _] | [_, _, b':', ..] => format!("{}0{}", &text[..1], &text[1..]),
@@ -358,7 +365,7 @@ fn read_offset(text: &str, word: &str) -> Result<Offset, String> {
     let parts = strptime("%:::z", &text).or_else(|| strptime("%z", &text));
     let offset = parts.and_then(|parts| parts.offset()).ok_or_else(|| unknown(word))?;
     let minutes = offset.seconds() / 60;
-    // West of Greenwich only Newfoundland and the Marquesas keep half hours.
+    // West of Greenwich, only Newfoundland and the Marquesas use half-hour offsets.
     let is_there = match minutes {
         ..0 => minutes >= -12 * 60 && (minutes % 60 == 0 || [-570, -210, -150].contains(&minutes)),
         _ => minutes <= 14 * 60 && minutes % 15 == 0,
@@ -371,7 +378,7 @@ fn read_offset(text: &str, word: &str) -> Result<Offset, String> {
     }
 }
 
-/// What an abbreviation stands for in this zone, in summer or winter of a year.
+/// Returns the offset that `abbreviation` denotes in `zone` in January or July of `year`.
 fn offset_of(abbreviation: &str, zone: &TimeZone, year: i16) -> Option<Offset> {
     [1, 7].into_iter().find_map(|month| {
         let time = zone.to_timestamp(Date::new(year, month, 1).ok()?.at(12, 0, 0, 0)).ok()?;

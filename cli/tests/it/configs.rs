@@ -1,4 +1,4 @@
-//! Config files: what is wrong is named with file, line, key and remedy.
+//! Tests that config errors report the file, line, key and suggested fix.
 
 use std::path::Path;
 

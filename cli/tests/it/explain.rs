@@ -1,4 +1,5 @@
-//! `strongroom explain`, the tables that it is made of, and their page.
+//! Tests `strongroom explain`, the finding and error code tables, and the generated
+//! `docs/findings.md`.
 
 use std::collections::BTreeSet;
 use std::fmt::Write;
@@ -9,7 +10,7 @@ use proto_types::{Code, FindingEnd, FindingKind, Severity};
 
 use crate::run;
 
-/// Set, the page is written anew.
+/// Environment variable that makes the tests regenerate the documentation pages.
 const WRITE: &str = "STRONGROOM_WRITE_PAGES";
 
 fn root() -> PathBuf {
@@ -71,7 +72,7 @@ fn findings_have_one_entry_each_that_says_what_to_do() {
     }
 }
 
-/// Product code without its tests, by path.
+/// Returns the path and non-test code of each agent and coordinator source file.
 fn sources() -> Vec<(String, String)> {
     let rooms = ["agent/src", "coordinator/src", "coordinator/core/src"];
     let files = rooms.iter().flat_map(|room| walkdir::WalkDir::new(root().join(room)));
@@ -87,10 +88,10 @@ fn sources() -> Vec<(String, String)> {
     files.map(read).collect()
 }
 
-/// Whoever made one by hand could give it any kind.
+/// A finding built from a struct literal could have a kind that is not in the tables.
 #[test]
 fn findings_are_made_of_their_entries() {
-    // The rows and messages themselves, and what comes from others.
+    // These files define the rows and messages, or convert findings received from other components.
     let by_hand = [
         "agent/src/findings.rs",
         "coordinator/core/src/codec/request.rs",
@@ -107,7 +108,7 @@ fn findings_are_made_of_their_entries() {
     let sources = sources();
     for (path, text) in &sources {
         let makes = [" FindingKey {", " RaiseFinding {", "(RaiseFinding {", "v1::Finding {"];
-        // What a function gives back is no literal.
+        // A return type is not a struct literal.
         let mut lines = text.lines().filter(|line| !line.contains("-> "));
         let made = lines.find(|line| makes.iter().any(|make| line.contains(make)));
         let is_known = by_hand.contains(&path.as_str());
@@ -116,7 +117,7 @@ fn findings_are_made_of_their_entries() {
             "{path}: raise it by an entry of finding_kinds: {made:?}"
         );
     }
-    // An entry that nobody uses would explain what is never told.
+    // An unused entry would document a finding that is never raised.
     let uses: String = sources
         .iter()
         .filter(|(path, _)| !path.contains("finding_kinds"))
@@ -241,7 +242,7 @@ fn section(kind: &FindingKind) -> String {
     text
 }
 
-/// Pages that are named become links.
+/// Converts documentation paths to Markdown links.
 fn linked(text: &str) -> String {
     let link = |word: &str| {
         let path = word.trim_end_matches([',', ';', '.']);
@@ -257,7 +258,7 @@ fn linked(text: &str) -> String {
     text.split(' ').map(link).collect::<Vec<_>>().join(" ")
 }
 
-/// In lines of 100 characters; what goes on in a list is indented.
+/// Wraps text at 100 characters and indents the continuation lines of a list item.
 fn wrapped(text: &str) -> String {
     let indent = if text.starts_with("- ") { "  " } else { "" };
     let (mut lines, mut line) = (String::new(), String::new());

@@ -1,4 +1,5 @@
-//! Every flag that reads a file refuses oversized and endless input quickly. No server runs.
+//! Tests that every flag that reads a file quickly rejects oversized and endless input. No server
+//! is needed.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -11,8 +12,10 @@ use clap::{CommandFactory, ValueHint};
 
 use crate::{Ran, run_in};
 
-/// One command line per flag. `@` is a file that is loaded and has a size limit. `@streamed` is one
-/// that can have any size, and is refused for its content. `{a,b}` repeats the line for each alternative.
+/// One command line per flag.
+///
+/// `@` is a file that is loaded into memory and has a size limit. `@streamed` is a file of any
+/// size, which is rejected for its content. `{a,b}` repeats the line for each alternative.
 const COMMANDS: &str = "
 agent {run,rbac} --config @
 agent rbac --config kubernetes.toml --kubeconfig @
@@ -125,7 +128,7 @@ fn command_lines() -> Vec<String> {
 /// A directory with a valid file of each kind.
 struct Files {
     directory: tempfile::TempDir,
-    /// Every address in a command or config is this one. Nothing answers there.
+    /// Reserves the address used in commands and configs. It never accepts a connection.
     listener: TcpListener,
 }
 
@@ -201,7 +204,8 @@ impl Files {
     }
 }
 
-/// Describes the problem unless the command exited with an error that contains all of `parts`.
+/// Returns a failure description unless the command exited with an error that contains all of
+/// `parts`.
 fn problem(what: &str, ran: &Ran, parts: &[&str]) -> Option<String> {
     let is_refused = (1..=9).contains(&ran.code) && parts.iter().all(|p| ran.stderr.contains(p));
     (!is_refused).then(|| format!("{what}: exit {}: {}", ran.code, ran.stderr))

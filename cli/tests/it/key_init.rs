@@ -1,4 +1,5 @@
-//! `key init` over the real binary: shares for holders, shown once or in files, all or none.
+//! Tests `strongroom key init`: shares are printed once or written to files, and a failure leaves
+//! no files.
 
 use std::process::Stdio;
 
@@ -32,7 +33,7 @@ fn key_init_gives_each_holder_a_file_and_nobody_the_whole_key() {
             shares.push(RecoveryShare::from_text(&text).unwrap());
         }
     }
-    // Files or the screen, not both.
+    // Shares that are written to files must not also be printed.
     assert!(!made.stdout.contains("srshare1"), "{}", made.stdout);
     let public = std::fs::read_to_string(keys.join("recovery.pub")).unwrap();
     let public = RecoveryPublicFile::from_text(&public).unwrap();
@@ -130,7 +131,7 @@ fn key_init_refuses_impossible_numbers_and_leaves_nothing_half_made() {
         assert_eq!(std::fs::read(directory.path().join(taken)).unwrap(), b"precious");
         std::fs::remove_file(directory.path().join(taken)).unwrap();
     }
-    // One that cannot be written takes the others with it.
+    // If one file cannot be written, the others are removed.
     let ran = run_in(directory.path(), ["key", "init", "--out", "k", "--seed-file", "no/seed"]);
     assert_eq!(ran.code, 1, "{}", ran.stderr);
     assert_eq!(names(&directory.path().join("k")), [""; 0]);

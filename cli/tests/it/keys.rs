@@ -1,4 +1,5 @@
-//! `key init` and `agent init`: private files, made once.
+//! Tests that `key init` and `agent init` create private key files once, and that invalid key files
+//! are rejected.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -86,7 +87,7 @@ fn a_signing_key_is_taken_as_digits_or_file_and_nothing_else() {
         ("12ab", 2, "neither 64 hexadecimal digits nor a file"),
         ("garbage", 7, "garbage is an unrecognized text file, not a signing key"),
         ("keys/recovery.key", 7, "is a private recovery key, not a signing key"),
-        // A good key gets as far as the operator's config, which is missing here.
+        // A valid key gets as far as loading `operator.toml`, which is missing here.
         ("agent/signing.key", 2, "cannot locate operator.toml"),
         (&"ab".repeat(32), 2, "cannot locate operator.toml"),
     ] {

@@ -1,5 +1,7 @@
-//! The binary as people and programs meet it: help, exit codes, errors, files it makes. Nothing
-//! here needs a fleet; the story with real processes is told by the tests package.
+//! Integration tests of the `strongroom` binary: help, exit codes, errors and created files.
+//!
+//! These tests need no coordinators. End-to-end tests with real processes are in the `tests`
+//! package.
 
 mod configs;
 mod explain;
@@ -17,7 +19,7 @@ use std::ffi::OsStr;
 use std::path::Path;
 use std::process::{Command, Output, Stdio};
 
-/// What a run of the binary ended with.
+/// The exit code and output of one run of the binary.
 struct Ran {
     code: i32,
     stdout: String,
@@ -34,7 +36,7 @@ impl From<Output> for Ran {
     }
 }
 
-/// The binary with nothing of the developer's settings.
+/// Returns a command that runs the binary with an empty environment.
 fn strongroom() -> Command {
     let mut command = Command::new(env!("CARGO_BIN_EXE_strongroom"));
     command.env_clear().stdin(Stdio::null());
@@ -45,13 +47,13 @@ fn run<S: AsRef<OsStr>>(arguments: impl IntoIterator<Item = S>) -> Ran {
     strongroom().args(arguments).output().expect("the binary runs").into()
 }
 
-/// Runs in a directory, so that messages carry short paths.
+/// Runs the binary in `directory`, so that messages contain short paths.
 fn run_in<S: AsRef<OsStr>>(directory: &Path, arguments: impl IntoIterator<Item = S>) -> Ran {
     strongroom().current_dir(directory).args(arguments).output().expect("the binary runs").into()
 }
 
 impl Ran {
-    /// The JSON error on standard error.
+    /// Parses the JSON error on standard error.
     fn error(&self) -> serde_json::Value {
         let value: serde_json::Value = serde_json::from_str(&self.stderr)
             .unwrap_or_else(|error| panic!("{error}: {:?}", self.stderr));

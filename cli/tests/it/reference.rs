@@ -1,4 +1,4 @@
-//! The command reference, `docs/reference/commands.md`, and the examples in `--help`.
+//! Generates and checks `docs/reference/commands.md`, and tests the examples in `--help`.
 
 use std::ffi::OsString;
 use std::fmt::Write;

@@ -1,4 +1,4 @@
-//! Help, version, usage errors, broken pipes.
+//! Tests help, version output, usage errors and broken pipes.
 
 use std::process::Stdio;
 

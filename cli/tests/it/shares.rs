@@ -1,5 +1,6 @@
-//! The recovery key as shares, over the real binary: checked alone, put together by every verb that
-//! opens, and every way in which they can be wrong. How they are made is in `key_init`.
+//! Tests recovery key shares with the real binary: checking a single share, reconstructing the key
+//! in each command that decrypts, and the errors for invalid shares. `key_init` tests share
+//! creation.
 
 use std::io::Write;
 use std::os::unix::fs::PermissionsExt;
@@ -14,24 +15,24 @@ use tempfile::TempDir;
 
 use crate::{Ran, run_in, strongroom};
 
-/// What `agent` froze: a point of a cluster, exported, and the recovery key that it is sealed to.
+/// Returns the path of an `agent` fixture: an exported backup or its recovery key.
 pub(crate) fn frozen(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../agent/tests/fixtures").join(name)
 }
 
-/// A key bundle with its wraps, and the recovery key that they are sealed to.
+/// Returns the path of a `bundle` fixture: a key bundle, its wrapped keys or their recovery key.
 fn frozen_bundle(name: &str) -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).join("../bundle/tests/fixtures/v1").join(name)
 }
 
-/// Holders of a recovery key, each with a file.
+/// A temporary directory with one file for each share of a recovery key.
 pub(crate) struct Holders {
     directory: TempDir,
     shares: Vec<RecoveryShare>,
 }
 
 impl Holders {
-    /// Splits a key that was kept whole.
+    /// Splits the recovery key in the file `key` into shares.
     pub(crate) fn of(key: &Path) -> Self {
         let secret = RecoverySecret::from_text(&std::fs::read_to_string(key).unwrap()).unwrap();
         let shares = secret.split(3, 5, &SystemRandom).unwrap();
@@ -59,7 +60,7 @@ impl Holders {
         run_in(self.directory.path(), arguments)
     }
 
-    /// With this on standard input, which is no terminal.
+    /// Runs the binary with `input` piped to standard input.
     fn run_with(&self, input: &str, arguments: &[&str]) -> Ran {
         let mut child = strongroom()
             .current_dir(self.directory.path())
@@ -69,7 +70,8 @@ impl Holders {
             .stderr(Stdio::piped())
             .spawn()
             .unwrap();
-        // A program that refuses its arguments does not read.
+        // The write may fail, because the binary does not read its input if it rejects the
+        // arguments.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         child.wait_with_output().unwrap().into()
     }
@@ -96,7 +98,7 @@ pub(crate) fn names(directory: &Path) -> Vec<String> {
     names
 }
 
-/// A share with another value and a checksum that fits it.
+/// Returns the share with an altered value and a valid checksum.
 fn forged(share: &str) -> String {
     let (hrp, mut bytes) = bech32::decode(&share.replace(' ', "")).unwrap();
     *bytes.last_mut().unwrap() ^= 1;
@@ -127,7 +129,7 @@ fn any_three_shares_restore_a_point_from_files_or_standard_input() {
     }
     let lines = format!("\n{}\n{}\n{}", holders.text(4), holders.text(1), holders.text(5));
     let files = [1, 2, 4].map(|index| holders.shares[index - 1].to_file_text().to_string());
-    // More than are needed, all of them right, do no harm.
+    // Extra valid shares are accepted.
     let all = [1, 2, 3, 4, 5].map(|index| holders.text(index)).join("\n");
     for (out, input) in [("c", lines), ("d", files.concat()), ("e", all)] {
         let mut arguments = restore.to_vec();
@@ -153,7 +155,8 @@ fn every_verb_that_opens_takes_shares() {
             _ => assert!(answer["blobs_opened"].as_u64().unwrap() > 0, "{answer}"),
         }
     }
-    // These need a fleet or a snapshot besides; the shares are read, and put together, before.
+    // These commands also need coordinators or a snapshot, but they read and combine the shares
+    // first.
     for arguments in [
         &["restore", "--cluster", "a", "--to", "out"][..],
         &["backup", "diff", "a@1", "a@2"],
@@ -172,7 +175,7 @@ fn every_verb_that_opens_takes_shares() {
     assert!(ran.stderr.contains("only the public recovery key"), "{}", ran.stderr);
 }
 
-/// What is wrong with the shares, how they are given, and what is said.
+/// A test case: description, share files, exit code, error code and expected message fragments.
 type Row<'a> = (&'a str, Vec<&'a str>, i32, &'a str, Vec<String>);
 
 #[test]
@@ -315,7 +318,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
         }
         assert!(!holders.at("out").exists(), "{what}");
     }
-    // The same from standard input, where the line is named.
+    // For shares on standard input, the error includes the line number.
     let input = format!("{}\n# a comment\n{flipped}\n", holders.text(1));
     let arguments = ["restore", "--from", "point.srx", "--to", "out", "--shares"];
     let ran = holders.run_with(&input, &arguments);
@@ -324,7 +327,7 @@ fn shares_that_are_wrong_each_have_their_own_error() {
     let ran = holders.run_with("", &arguments);
     assert_eq!(ran.code, 7, "{}", ran.stderr);
     assert!(ran.stderr.contains("no share was provided"), "{}", ran.stderr);
-    // A key, but shares where the recovery key's file belongs.
+    // Pass a share where the recovery key file is expected.
     let ran = holders.run(&[
         "restore",
         "--from",
@@ -419,7 +422,7 @@ fn key_verify_opens_an_export_or_a_key_bundle_and_writes_nothing() {
     let few = holders.run(&[&verify[..], &["--file", "point.srx"]].concat());
     assert_eq!(few.error()["code"], "KEY_MISSING");
 
-    // As they lie on a coordinator's disk.
+    // Use bundle files as they are stored on a coordinator's disk.
     let others = Holders::of(&frozen_bundle("recovery.key"));
     for name in ["key.bundle", "wraps.bundle", "config.bundle"] {
         for holders in [&holders, &others] {
@@ -486,7 +489,8 @@ fn key_recover_gives_keys_that_restore_without_the_cluster() {
     assert_eq!(ran.code, 0, "{}", ran.stderr);
     assert_eq!(std::fs::read_to_string(holders.at("out/secrets/key")).unwrap(), "s3cr3t\n");
 
-    // What is there already is good; nothing is replaced, and nothing is made for what is not there.
+    // Identical existing files are accepted, different ones are not overwritten, and an unknown
+    // cluster creates nothing.
     assert_eq!(json(&recover(&["--out", "keys"])), found);
     std::fs::write(directory.join("kek.key"), "another").unwrap();
     assert_eq!(recover(&["--out", "keys"]).error()["code"], "ALREADY_EXISTS");

@@ -1,11 +1,12 @@
-//! Shares typed by a person: on a real terminal, made by util-linux's `script`.
+//! Tests hidden prompts, line wrapping and color on a pseudo-terminal created by util-linux's
+//! `script`.
 
 use std::io::{Read, Write};
 use std::process::{Child, Command, Stdio};
 
 use crate::shares::{Holders, frozen};
 
-/// A program on a terminal of its own.
+/// A process that runs on its own pseudo-terminal.
 struct Terminal {
     child: Child,
     seen: String,
@@ -18,7 +19,7 @@ impl Terminal {
         Self { child, seen: String::new() }
     }
 
-    /// Waits until the terminal shows this, and forgets all before it; gives what was shown.
+    /// Reads until the terminal shows `wanted`, and returns the output since the previous call.
     fn shows(&mut self, wanted: &str) -> String {
         let mut byte = [0];
         while !self.seen.ends_with(wanted) {
@@ -36,7 +37,7 @@ impl Terminal {
     }
 }
 
-/// Asks for shares on a terminal, and opens a point with them.
+/// Starts `key verify` on a terminal, where it prompts for shares to decrypt a backup.
 fn verify(holders: &Holders) -> Terminal {
     let verify =
         format!("'{}' key verify --file point.srx --shares", env!("CARGO_BIN_EXE_strongroom"));

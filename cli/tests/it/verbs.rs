@@ -1,4 +1,5 @@
-//! Verbs without a fleet: what they refuse by themselves, and that they say who did not answer.
+//! Tests commands without a running fleet: local validation, and errors that name the unreachable
+//! component.
 
 use crate::{run_in, strongroom};
 
@@ -38,7 +39,7 @@ fn restore_selects_one_point_in_one_way() {
         (&["a", "secret/db", "-l", "x"], "cannot be used with --selector"),
         (&["a", "secret/db", "-n", "b,c"], "more than one namespace"),
         (&["a", "secret/db", "--to-vault"], "--include"),
-        // What a directory cannot honour.
+        // Flags that do not apply to a directory target, then invalid label selectors.
         (&["--cluster", "a", "--map-namespace", "shop=x"], "cannot be used with"),
         (&["--cluster", "a", "--into-cluster", "b"], "cannot be used with"),
         (&["--cluster", "a", "--context", "b"], "cannot be used with"),

@@ -1,10 +1,11 @@
-//! A file in the place of another is called what it is, by every verb; only what may be the right one is damaged.
+//! Tests that every command identifies a file of the wrong type. A file is reported as damaged only
+//! if it could be of the expected type.
 
 use std::path::Path;
 
 use crate::run_in;
 
-/// Files of many kinds, each with what it is called.
+/// Creates files of many types, and returns each path with its description in error messages.
 fn files(directory: &Path) -> Vec<(&'static str, &'static str)> {
     let root = Path::new(env!("CARGO_MANIFEST_DIR")).join("..");
     let made = |words: &str| assert_eq!(run_in(directory, words.split(' ')).code, 0, "{words}");
@@ -49,7 +50,7 @@ fn a_file_in_the_place_of_another_is_called_what_it_is() {
         ("cluster enroll --file", "a list of clusters", "INVALID_"),
         ("source discover --kubeconfig", "a kubeconfig", "INVALID_CONFIG"),
     ] {
-        // The audit log is in snapshots, too.
+        // Coordinator snapshots also contain the audit log.
         let is_taken = |file: &str| words == "audit verify" && file == "fleet.snap";
         for (file, is) in files.iter().filter(|(file, is)| *is != wanted && !is_taken(file)) {
             let ran = run_in(directory.path(), words.split(' ').chain([*file]));

@@ -32,7 +32,6 @@ impl AgentVersion {
 /// See [`crate::Command::RecordAgent`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordAgent {
-    /// The agent's cluster.
     pub cluster: ClusterId,
     /// `None` for releases that do not report their version.
     pub agent: Option<AgentVersion>,

@@ -1,5 +1,7 @@
-//! The one way to change the state. Dispatches to the module of the concern and keeps log time;
-//! has no rules of its own.
+//! Entry point of the replicated state machine, and the only way to change the state.
+//!
+//! Advances log time and dispatches each command to its handler. All validation rules are in the
+//! handlers.
 
 use proto_types::LogTime;
 
@@ -13,18 +15,19 @@ use crate::{
     sessions, snapshots, time, uploads,
 };
 
-/// What a handler knows besides state and command.
+/// Per-entry context that is passed to command handlers.
 pub(crate) struct Context<'a> {
     pub(crate) log: LogContext<'a>,
     /// Log time as of this entry.
     pub(crate) now: LogTime,
     pub(crate) events: Vec<Event>,
-    /// What the audit log's entry should say besides what the command does.
+    /// Additional text for this command's audit entry.
     pub(crate) audit_note: String,
 }
 
-/// Applies one log entry. A function of its arguments alone (R1); what it refuses is an outcome
-/// (R3) and leaves everything but log time, the session and the audit log as it was.
+/// Applies one log entry. The result depends only on the arguments (R1).
+///
+/// A rejection is a regular outcome (R3), and changes only log time, the session and the audit log.
 #[must_use]
 pub fn apply(state: &mut State, request: &Request, log: &LogContext<'_>) -> Applied {
     state.time = state.time.max(request.time);
@@ -38,14 +41,15 @@ pub fn apply(state: &mut State, request: &Request, log: &LogContext<'_>) -> Appl
         audit::record(state, context, request, &outcome);
         outcome
     });
-    // Refused for what it says of its session, and not a repeat, which was recorded when it was new.
+    // Audit session errors. A duplicate request was already audited when it first ran.
     if !is_executed && outcome.refusal().is_some_and(Refusal::is_of_session) {
         audit::record(state, &mut context, request, &outcome);
     }
     Applied { outcome, events: context.events }
 }
 
-/// Handlers check everything before they change anything, so that a refusal changes nothing.
+/// Dispatches a command to its handler. Handlers validate everything before they modify the state,
+/// so that a rejected command changes nothing.
 fn execute(
     state: &mut State,
     context: &mut Context<'_>,

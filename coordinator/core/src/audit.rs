@@ -1,10 +1,12 @@
-//! The audit log: who did, or was refused, what. One entry per act, chained by hash; its head and the
-//! entries since the last closed segment are state, closed segments leave it as an [`Event`] and
-//! become files of every node. Which command is an act is a table (`acts`), how entries hang together
-//! is in `chain`; neither decides what is allowed.
+//! The hash-chained audit log of accepted and rejected actions.
 //!
-//! Only a request that names its actor is recorded. The coordinator that authenticated the caller
-//! names it, and for its own commands itself; a log of before the audit log names nobody.
+//! The replicated state holds the chain head and the entries since the last closed segment. A
+//! closed segment is emitted as an [`Event`], and every node stores it as a file. This module and
+//! its submodules only record actions and never authorize them.
+//!
+//! Only requests that name a sender are recorded. The coordinator that authenticates a caller sets
+//! the sender, and names itself for its own commands. Raft entries that predate the audit log have
+//! no sender.
 
 mod acts;
 mod chain;
@@ -28,19 +30,19 @@ use crate::outcome::{Event, Outcome};
 use crate::refusal::{Field, Refusal};
 use crate::state::State;
 
-/// What an operator's certificate lets it do.
+/// The role that a user's certificate grants.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum OperatorRole {
-    /// Reads.
+    /// Has read-only access.
     Viewer,
-    /// Backs up and restores.
+    /// Can back up and restore.
     Operator,
-    /// Changes the fleet.
+    /// Can change the fleet.
     Admin,
 }
 
 impl OperatorRole {
-    /// The word, as in certificates.
+    /// Returns the role name as it appears in certificates.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -51,28 +53,28 @@ impl OperatorRole {
     }
 }
 
-/// Who acts.
+/// The principal that performs an action.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Actor {
-    /// A person or a program of theirs, by the certificate's name.
+    /// A user, identified by a client certificate.
     Operator {
         /// The name in the certificate.
         name: String,
-        /// Its role.
+        /// The role in the certificate.
         role: OperatorRole,
     },
     /// The agent of a cluster.
     Agent(ClusterId),
-    /// A coordinator by itself.
+    /// A coordinator that acts on its own behalf.
     Coordinator(NodeId),
-    /// Whoever holds a join token, by the first bytes of its hash.
+    /// The holder of a token, identified by the first bytes of the token's hash.
     Token([u8; 8]),
-    /// Whoever has the files of a stopped coordinator.
+    /// A person with access to the files of a stopped coordinator.
     Console(NodeId),
 }
 
 impl Actor {
-    /// The kind, as a stable word.
+    /// Returns the stable identifier of the actor's kind.
     #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
@@ -84,7 +86,7 @@ impl Actor {
         }
     }
 
-    /// Which of its kind.
+    /// Returns the name or ID that identifies the actor within its kind.
     #[must_use]
     pub fn name(&self) -> String {
         match self {
@@ -96,111 +98,109 @@ impl Actor {
     }
 }
 
-/// Who sent a request, as the coordinator says that took it.
+/// The sender of a request, as reported by the coordinator that received it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Sender {
-    /// Who acts.
     pub actor: Actor,
-    /// SHA-256 of the certificate (DER) that proved it; `None` where none did.
+    /// SHA-256 hash of the DER certificate that authenticated the sender, if any.
     pub certificate: Option<[u8; 32]>,
     /// The coordinator that authenticated the sender.
     pub via: NodeId,
 }
 
-/// What an act is about. Never names an item (K1).
+/// The target of an audit event. Never contains an item name (K1).
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Subject {
-    /// A workload cluster.
+    /// The affected cluster.
     pub cluster: Option<ClusterId>,
-    /// One of its points.
+    /// Sequence number of the affected backup.
     pub sequence: Option<Sequence>,
-    /// A coordinator.
+    /// The affected coordinator.
     pub node: Option<NodeId>,
-    /// What else says which: a finding's kind, a purpose, a name of the fleet's own.
+    /// Further details, such as a finding kind, a purpose or a name that the fleet assigned.
     pub text: String,
 }
 
 impl Subject {
-    /// A cluster.
+    /// Creates a subject for a cluster.
     #[must_use]
     pub fn cluster(cluster: ClusterId) -> Self {
         Self { cluster: Some(cluster), ..Self::default() }
     }
-    /// A coordinator.
+    /// Creates a subject for a coordinator.
     #[must_use]
     pub fn node(node: NodeId) -> Self {
         Self { node: Some(node), ..Self::default() }
     }
-    /// A text, cut to what an entry takes and made plain.
+    /// Creates a subject from text, which is sanitized and truncated.
     #[must_use]
     pub fn text(text: &str) -> Self {
         Self { text: plain(text), ..Self::default() }
     }
-    /// The same with a text.
+    /// Sets the text, which is sanitized and truncated.
     #[must_use]
     pub fn with_text(self, text: &str) -> Self {
         Self { text: plain(text), ..self }
     }
 }
 
-/// Text without control characters, no longer than an entry takes.
+/// Replaces control characters with spaces and truncates the text to the audit entry limit.
 fn plain(text: &str) -> String {
     let mut text: String = text.chars().map(|c| if c.is_control() { ' ' } else { c }).collect();
     text.truncate(text.floor_char_boundary(AUDIT_TEXT_BYTES_MAX));
     text
 }
 
-/// One act.
+/// An audit event.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditEntry {
-    /// Counts from 1 without a gap.
+    /// Consecutive entry number, starting at 1.
     pub number: u64,
     /// Log time.
     pub time: LogTime,
-    /// The log entry that it is, or that brought it to light.
+    /// Index of the Raft log entry that caused this entry to be written.
     pub index: LogIndex,
-    /// Who.
     pub sender: Sender,
-    /// What, as a stable word.
+    /// Stable identifier of the action.
     pub act: String,
-    /// About what.
     pub subject: Subject,
-    /// The refusal's code; empty: accepted.
+    /// The error code, or empty if the request was accepted.
     pub refusal: String,
-    /// How many alike this entry stands for: refusals of one actor, act and code within a minute.
+    /// Number of events that this entry represents. Rejections with the same actor, action and code
+    /// are aggregated per minute.
     pub count: u64,
 }
 
 impl AuditEntry {
-    /// Whether it was refused.
+    /// Returns whether the request was rejected.
     #[must_use]
     pub fn is_refused(&self) -> bool {
         !self.refusal.is_empty()
     }
 }
 
-/// What makes refusals alike: actor, act, code.
+/// The key by which rejections are aggregated: actor, action and error code.
 pub(crate) type Alike = (Actor, String, String);
 
-/// Refusals that were counted and not yet written.
+/// Aggregated rejections that have not been written to the log yet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Pending {
-    /// When the last entry of these was written.
+    /// Time at which the last entry with this key was written.
     pub(crate) since: LogTime,
-    /// How many came after it.
+    /// Number of rejections since then.
     pub(crate) count: u64,
-    /// The last one's.
+    /// This field and the next two describe the most recent rejection.
     pub(crate) certificate: Option<[u8; 32]>,
     pub(crate) via: NodeId,
     pub(crate) subject: Subject,
 }
 
-/// The part of the audit log that is state.
+/// The part of the audit log that is kept in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct AuditLog {
-    /// Where the last closed segment ends.
+    /// The end of the last closed segment.
     pub(crate) base: AuditHead,
-    /// The last entry.
+    /// The position of the last entry.
     pub(crate) head: AuditHead,
     /// The encoded entries after `base`.
     pub(crate) tail: Vector<Arc<[u8]>>,
@@ -208,12 +208,12 @@ pub struct AuditLog {
 }
 
 impl AuditLog {
-    /// Where the last closed segment ends: what is before it is in files.
+    /// Returns the end of the last closed segment. Entries up to this position are stored in files.
     #[must_use]
     pub const fn base(&self) -> AuditHead {
         self.base
     }
-    /// The last entry's number and hash; number 0 before the first.
+    /// Returns the number and hash of the last entry. The number is 0 if the log is empty.
     #[must_use]
     pub const fn head(&self) -> AuditHead {
         self.head
@@ -225,14 +225,14 @@ impl AuditLog {
 }
 
 impl State {
-    /// The audit log, as far as it is state.
+    /// Returns the part of the audit log that is kept in the state.
     #[must_use]
     pub const fn audit(&self) -> &AuditLog {
         &self.audit
     }
 }
 
-/// Records what became of a request.
+/// Records the outcome of a request.
 pub(crate) fn record(
     state: &mut State,
     context: &mut Context<'_>,
@@ -244,7 +244,7 @@ pub(crate) fn record(
     let is_machine = matches!(sender.actor, Actor::Coordinator(_));
     let draft = |subject| Draft { sender: sender.clone(), act: act.word.to_owned(), subject };
     match outcome.refusal() {
-        // What a coordinator asks for by itself it asks for again: "not yet" is no news.
+        // A coordinator retries its own commands, so their rejections are routine.
         Some(_) if is_machine => {}
         Some(refusal) => {
             let subject = acts::subject(state, &request.command, outcome);
@@ -257,7 +257,7 @@ pub(crate) fn record(
                 When::ByOthers => !is_machine,
                 When::Refused => false,
             };
-            // What was not there was not taken away: agents say so with every backup.
+            // Skip clearing a finding that did not exist, which agents request with every backup.
             let is_nothing = *outcome == Outcome::FindingCleared { existed: false };
             let is_act = is_act && !is_nothing;
             if is_act {
@@ -271,7 +271,7 @@ pub(crate) fn record(
     }
 }
 
-/// See [`RecordAct`].
+/// Applies [`RecordAct`].
 pub(crate) fn record_act(
     state: &mut State,
     context: &mut Context<'_>,
@@ -310,8 +310,8 @@ struct Draft {
     subject: Subject,
 }
 
-/// Writes a refusal, or counts it where one alike was written less than a minute ago: who is refused
-/// cannot fill the log, however often it asks.
+/// Records a rejection, or only counts it if an identical one was written less than a minute ago.
+/// This prevents a rejected client from flooding the log.
 fn refused(state: &mut State, context: &mut Context<'_>, draft: Draft, code: String, count: u64) {
     let alike = (draft.sender.actor.clone(), draft.act.clone(), code.clone());
     let Draft { sender: Sender { certificate, via, .. }, subject, .. } = &draft;
@@ -338,8 +338,9 @@ fn refused(state: &mut State, context: &mut Context<'_>, draft: Draft, code: Str
     state.audit.pending.insert(alike, pending);
 }
 
-/// Writes what was counted, a minute after the last entry of its kind. Runs before every command: log
-/// time moves with the log and in no other way.
+/// Writes aggregated rejections one minute after the last entry with the same key.
+///
+/// Runs before every command, because log time advances only with log entries.
 pub(crate) fn settle(state: &mut State, context: &mut Context<'_>) {
     let now = context.now;
     let is_due = |row: &Pending| now.millis_since(row.since) >= AUDIT_REFUSAL_MS;
@@ -356,7 +357,7 @@ pub(crate) fn settle(state: &mut State, context: &mut Context<'_>) {
     }
 }
 
-/// Whether there was anything.
+/// Writes the aggregated rejections for one key, and returns whether there were any.
 fn write_pending(state: &mut State, context: &mut Context<'_>, alike: &Alike) -> bool {
     let Some(row) = state.audit.pending.get(alike).filter(|row| row.count > 0).cloned() else {
         return false;
@@ -368,7 +369,7 @@ fn write_pending(state: &mut State, context: &mut Context<'_>, alike: &Alike) ->
 }
 
 fn append(state: &mut State, context: &mut Context<'_>, draft: Draft, refusal: String, count: u64) {
-    // What was asked for before there is a fleet belongs to nobody's log.
+    // There is no audit log until the fleet is initialized.
     let Some(fleet) = state.fleet().map(|fleet| fleet.id) else { return };
     let log = &mut state.audit;
     if log.head.number == 0 {

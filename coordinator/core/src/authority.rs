@@ -1,6 +1,7 @@
-//! The fleet's certificate authority as the state carries it: the root's certificate, and its
-//! private key sealed to the recovery key. Written once; who restores a snapshot with the recovery
-//! key has the same authority again.
+//! The fleet's certificate authority (CA) in the replicated state.
+//!
+//! Stores the root certificate and its private key, which is encrypted with the recovery key. The
+//! CA is set once. Restoring a coordinator snapshot with the recovery key recovers the same CA.
 
 use std::sync::Arc;
 
@@ -41,7 +42,7 @@ pub(crate) fn set(
 }
 
 impl State {
-    /// The fleet's certificate authority, if it was founded with one of its own.
+    /// Returns the fleet's CA, if the fleet was initialized with its own.
     #[must_use]
     pub fn authority(&self) -> Option<&Authority> {
         self.authority.as_deref()

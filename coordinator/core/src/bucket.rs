@@ -1,12 +1,13 @@
-//! Where the bundles are: on the coordinators' disks or in a bucket, and the way from one to the
-//! other. Who deletes an object is decided here, by the log, and never by what a listing shows
-//! (invariant B2).
+//! Tracks whether bundles are stored on the coordinators' disks or in a bucket, and migrates
+//! between the two.
 //!
-//! An object's name holds its *generation*: the log index of the upload lease under which it was
-//! announced, or of the entry that began the move to the bucket. So no name is ever used twice,
-//! and a write or a deletion that arrives late, from a leader that is none any more, meets nothing
-//! that anybody needs. An object is announced before its first byte is written, so that it is
-//! known to whoever has to delete it (decision 0008).
+//! Only the Raft log decides which objects are deleted, never a bucket listing (invariant B2).
+//!
+//! An object's name includes its *generation*: the log index of the upload lease under which it was
+//! announced, or of the entry that started the migration to the bucket. Names are therefore never
+//! reused, and a delayed write or deletion from a former leader cannot affect an object that is in
+//! use. An object is announced before its first byte is written, so that it can always be found for
+//! deletion (decision 0008).
 
 use std::collections::BTreeMap;
 
@@ -23,7 +24,7 @@ use crate::state::State;
 use crate::voters::Voters;
 use crate::{fleet, holders};
 
-/// Begins a move, or ends it once every bundle is where it must be.
+/// Starts a storage migration, or completes it once every bundle is at the destination.
 pub(crate) fn set_home(
     state: &mut State,
     context: &mut Context<'_>,
@@ -56,12 +57,12 @@ fn settle(state: &mut State, context: &Context<'_>) -> Result<(), Refusal> {
     let ids: Vec<BundleId> = state.bundles.keys().copied().collect();
     match state.home.to {
         BundleHome::Bucket => {
-            // What is nowhere can be moved nowhere, and does not hold up the rest.
+            // A lost bundle cannot be migrated and must not block the others.
             let missing = state.not_in_bucket().filter(|(_, row)| !row.is_nowhere()).count() as u64;
             if missing > 0 {
                 return Err(Refusal::HomeNotReady { missing });
             }
-            // From here on the nodes delete their copies: none of them counts any more.
+            // Nodes delete their local copies from now on, so those copies no longer count.
             for id in &ids {
                 if let Some(row) = state.bundle_mut(id) {
                     row.holders.clear();
@@ -81,7 +82,8 @@ fn settle(state: &mut State, context: &Context<'_>) -> Result<(), Refusal> {
                 let bytes = row.facts.bytes;
                 let generation = match row.object.take() {
                     Some(generation) => generation,
-                    // Where nobody recorded one, a leader may have died between copy and record.
+                    // An unrecorded object may exist if a leader crashed between copying and
+                    // recording it.
                     None if !state.home.settled => copies,
                     None => continue,
                 };
@@ -94,7 +96,7 @@ fn settle(state: &mut State, context: &Context<'_>) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Makes an object known before it is written. The same one again answers the same.
+/// Registers an object before it is written. Idempotent.
 pub(crate) fn announce(state: &mut State, command: &AnnounceObject) -> Result<Outcome, Refusal> {
     let lease = state.uploads.get(&command.lease);
     let generation = lease.ok_or(Refusal::LeaseGone { lease: command.lease })?.index;
@@ -111,7 +113,8 @@ pub(crate) fn announce(state: &mut State, command: &AnnounceObject) -> Result<Ou
     Ok(Outcome::ObjectAnnounced { generation })
 }
 
-/// What a commit says is in the bucket must have been announced under its lease.
+/// Checks that every bundle that a commit reports as stored in the bucket was announced under the
+/// commit's lease, and records its generation in `rows`.
 pub(crate) fn find_announced(
     state: &State,
     lease: Option<LeaseId>,
@@ -126,7 +129,7 @@ pub(crate) fn find_announced(
     Ok(())
 }
 
-/// The same of one bundle.
+/// Checks that one bundle was announced under `lease`, and records its generation in `row`.
 pub(crate) fn find_one_announced(
     state: &State,
     lease: Option<LeaseId>,
@@ -145,12 +148,13 @@ pub(crate) fn find_one_announced(
         return Err(Refusal::ObjectUnknown { bundle: bundle.id });
     }
     row.object = known;
-    // Copies besides would be released at once where a move has settled, and count no more.
+    // Local copies do not count, because they are released immediately once a migration has
+    // completed.
     row.holders.clear();
     Ok(())
 }
 
-/// The objects of these bundles belong to committed points from here on.
+/// Transfers ownership of these bundles' objects from their upload to committed backups.
 pub(crate) fn keep<'a>(
     state: &mut State,
     rows: impl Iterator<Item = (&'a BundleId, &'a BundleRow)>,
@@ -162,7 +166,7 @@ pub(crate) fn keep<'a>(
     }
 }
 
-/// An upload is over: what it left in the bucket may be deleted.
+/// Marks the remaining objects of an ended upload for deletion.
 pub(crate) fn abandon(state: &mut State, generation: LogIndex) {
     let left: Vec<_> = state.objects_of(generation).map(|(key, row)| (*key, row.bytes)).collect();
     for (key, bytes) in left {
@@ -170,7 +174,7 @@ pub(crate) fn abandon(state: &mut State, generation: LogIndex) {
     }
 }
 
-/// Records what the leader copied, found missing, or deleted.
+/// Records the objects that the leader copied, found missing or deleted.
 pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outcome, Refusal> {
     let reported = command.present.len() + command.absent.len() + command.gone.len();
     within(Limit::RecordedHolders, reported, RECORDED_HOLDERS_MAX)?;
@@ -178,7 +182,7 @@ pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outco
         return Err(Refusal::InvalidField { field: Field::Holders });
     }
     let (mut changed, mut unknown) = (0, 0);
-    // Of another move: those copies have other names.
+    // Ignore copies from another migration, because they have different object names.
     let is_current = state.home.to == BundleHome::Bucket && state.home.began == command.began;
     let (copies, is_settled) = (state.home.copies, state.home.settled);
     for id in &command.present {
@@ -187,7 +191,7 @@ pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outco
                 changed += u64::from(row.object.is_none());
                 row.object.get_or_insert(copies);
                 if is_settled {
-                    // Released by this very entry: the nodes' copies count no more.
+                    // This entry releases the local copies, so they no longer count.
                     row.holders.clear();
                     row.in_log = false;
                 }
@@ -203,7 +207,7 @@ pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outco
     }
     for (generation, id) in &command.gone {
         let key = (*generation, *id);
-        // One that an upload still holds was not for deletion.
+        // An object that an upload still holds was not eligible for deletion.
         if state.objects.get(&key).is_some_and(|row| row.lease.is_none()) {
             state.objects.remove(&key);
             changed += 1;
@@ -215,34 +219,35 @@ pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outco
 }
 
 impl State {
-    /// Where the bundles are, or are on their way to.
+    /// Returns the bundle storage location, or the destination of a migration in progress.
     #[must_use]
     pub fn home(&self) -> &Home {
         &self.home
     }
 
-    /// Bundles that are not known to be in the bucket, by id.
+    /// Returns the bundles that are not known to be in the bucket, ordered by ID.
     pub fn not_in_bucket(&self) -> impl Iterator<Item = (&BundleId, &BundleRow)> {
         self.bundles().filter(|(_, row)| row.object.is_none())
     }
 
-    /// Bundles that less than a majority of these voters has on disk, whatever is in the bucket;
-    /// without those that are nowhere.
+    /// Counts the bundles that are not on the disks of a quorum of `voters`, whether or not they
+    /// are in the bucket. Lost bundles are excluded.
     #[must_use]
     pub fn not_on_disks(&self, voters: &Voters) -> u64 {
         let is_lacking = |row: &BundleRow| !row.is_nowhere() && !voters.have_majority(&row.holders);
         self.bundles().filter(|(_, row)| is_lacking(row)).count() as u64
     }
 
-    /// Whether bundles came into the bucket after the move to the disks had settled, under uploads
-    /// that had begun before: the leader settles once more when they are on the disks, too.
+    /// Returns whether uploads that were already open added bundles to the bucket after the
+    /// migration to disks completed. The leader completes the migration again once those bundles
+    /// are on disk.
     #[must_use]
     pub fn is_left_in_bucket(&self) -> bool {
         self.home.to == BundleHome::Disks && self.bundles.values().any(|row| row.object.is_some())
     }
 
-    /// Whether every node may delete its copy of a bundle: it is in the bucket, and so are all
-    /// others (invariant B1).
+    /// Returns whether every node may delete its copy of a bundle. This requires that the bundle is
+    /// in the bucket and that the migration has completed (invariant B1).
     #[must_use]
     pub fn is_released(&self, bundle: &BundleId) -> bool {
         self.home.to == BundleHome::Bucket
@@ -250,13 +255,13 @@ impl State {
             && self.bundles.get(bundle).is_some_and(|row| row.object.is_some())
     }
 
-    /// Whether a node that lacks this bundle should fetch it.
+    /// Returns whether a node that lacks this bundle should fetch it.
     #[must_use]
     pub fn wants_copies(&self, row: &BundleRow) -> bool {
         self.home.to == BundleHome::Disks || row.object.is_none()
     }
 
-    /// Objects that no backup, upload or protected snapshot needs: they are to be deleted.
+    /// Returns the objects that no backup, upload or protected snapshot needs.
     pub fn objects_to_delete(&self) -> impl Iterator<Item = (LogIndex, BundleId)> {
         let over = self.objects.iter().filter(|((generation, _), row)| {
             row.lease.is_none() && !self.is_kept_for_snapshot(*generation, row)
@@ -270,13 +275,13 @@ impl State {
         self.objects.get(&(generation, *bundle)).is_some_and(|row| row.pruned.is_some())
     }
 
-    /// Whether an object was announced and its upload is not over.
+    /// Returns whether an object was announced and its upload is still open.
     #[must_use]
     pub fn is_announced(&self, generation: LogIndex, bundle: &BundleId) -> bool {
         self.objects.get(&(generation, *bundle)).is_some_and(|row| row.lease.is_some())
     }
 
-    /// The objects announced under one generation.
+    /// Returns the objects that were announced under one generation.
     pub(crate) fn objects_of(
         &self,
         generation: LogIndex,
@@ -286,8 +291,8 @@ impl State {
     }
 }
 
-/// Refuses a bundle that is neither in the bucket nor on a majority of the voters, be it by the log
-/// alone (B1).
+/// Rejects a bundle unless it is in the bucket or on a quorum of voters (B1). A bundle that is
+/// replicated through the Raft log counts as stored on a quorum.
 pub(crate) fn require_durable(
     bundle: BundleId,
     row: Option<&BundleRow>,

@@ -34,15 +34,13 @@ pub enum RecordExtent {
 /// The name of a catalog record. The names of one cluster sort from oldest to newest.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct RecordName {
-    /// The cluster.
     pub cluster: ClusterId,
-    /// Its newest backup.
+    /// Sequence number of the cluster's newest backup.
     pub head: Sequence,
     /// The fleet's generation.
     pub generation: u32,
     /// The log index of the state.
     pub index: LogIndex,
-    /// How much it covers.
     pub extent: RecordExtent,
 }
 
@@ -139,10 +137,8 @@ impl CatalogRecord {
         bytes
     }
 
-    /// Reads a record.
-    ///
-    /// # Errors
-    /// If it is damaged, stored under another name, or written by a newer release.
+    /// Decodes a record. Fails if it is damaged, stored under another name, or written by a newer
+    /// release.
     pub fn decode(name: RecordName, bytes: &[u8]) -> Result<Self, DecodeError> {
         let invalid = |field| DecodeError::Field { what: WHAT, field };
         let (mut body, _) = bytes

@@ -1,4 +1,5 @@
-//! Workload clusters: their registration, and which agent instance may commit for them (E1).
+//! Cluster registration, and the epoch fencing that lets only one agent instance commit backups for
+//! a cluster (E1).
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -67,7 +68,7 @@ fn check_fields(command: &RegisterCluster) -> Result<(), Refusal> {
     check_identity(&command.signing_key, command.kube_system_uid.as_ref())
 }
 
-/// What an agent says of its cluster.
+/// Validates the signing key and `kube-system` UID that an agent reports.
 pub(crate) fn check_identity(
     signing_key: &SigningPublicKey,
     kube_system_uid: Option<&String>,
@@ -111,7 +112,7 @@ pub(crate) fn acquire_epoch(
     cluster.instance = Some(command.instance);
     let epoch = cluster.epoch;
     state.clusters.insert(command.cluster, Arc::new(cluster));
-    // What the instance before had under way can never be committed: let go of it at once.
+    // The previous instance's uploads can never be committed, so release them immediately.
     leases::supersede_uploads(state, context, &command.cluster);
     context.events.push(Event::EpochIssued {
         cluster: command.cluster,
@@ -121,19 +122,19 @@ pub(crate) fn acquire_epoch(
     Ok(Outcome::EpochAcquired { cluster: command.cluster, epoch })
 }
 
-/// The cluster, or a refusal.
+/// Returns the cluster, or a rejection if it is unknown.
 pub(crate) fn require<'a>(state: &'a State, id: &ClusterId) -> Result<&'a Cluster, Refusal> {
     state.cluster(id).ok_or(Refusal::ClusterUnknown { cluster: *id })
 }
 
-/// The cluster if `epoch` is the one that may act for it (E1).
+/// Returns the cluster if `epoch` is its active epoch (E1).
 pub(crate) fn require_epoch<'a>(
     state: &'a State,
     id: &ClusterId,
     epoch: Epoch,
 ) -> Result<&'a Cluster, Refusal> {
     let cluster = require(state, id)?;
-    // Only a restore takes it away, and there is no newer agent then.
+    // Only a snapshot restore clears the instance, so no newer agent exists in this case.
     if cluster.instance.is_none() && cluster.sequence_floor.get() > 0 {
         return Err(Refusal::SessionEnded { cluster: *id });
     }
@@ -144,10 +145,7 @@ pub(crate) fn require_epoch<'a>(
 }
 
 impl State {
-    /// Refuses an epoch that may not act for its cluster (E1), as every command of an agent is refused.
-    ///
-    /// # Errors
-    /// Why not.
+    /// Checks that `epoch` is the cluster's active epoch (E1), as for every command from an agent.
     pub fn require_epoch(&self, cluster: &ClusterId, epoch: Epoch) -> Result<(), Refusal> {
         require_epoch(self, cluster, epoch).map(drop)
     }

@@ -1,7 +1,9 @@
-//! The versioned bytes of log entries, outcomes and the whole state. The structs that are encoded
-//! are apart from those that the rules work on, each field with its tag; frozen examples are in
-//! `tests/fixtures/`. Decoders accept exactly what encoders write: whatever else is in a node's
-//! log or state stops the node, because to skip it would make replicas differ.
+//! Versioned protobuf encoding of log entries, outcomes and the replicated state.
+//!
+//! The wire structs are separate from the domain types and have explicit field tags. Golden files
+//! are in `tests/fixtures/`. Decoders accept only the exact bytes that the encoders produce. Any
+//! other data in a node's log or state stops the node, because skipping it would make replicas
+//! diverge.
 
 mod agents;
 mod audit;
@@ -34,76 +36,65 @@ pub const REQUEST_VERSION: u8 = 1;
 pub const OUTCOME_VERSION: u8 = 1;
 /// Version of the encoded state.
 pub const STATE_VERSION: u16 = 1;
-/// First bytes of an encoded state.
+/// Magic bytes at the start of an encoded state.
 pub const STATE_MAGIC: [u8; 8] = *b"SRSTATE\0";
 
-/// Why bytes are not what they should be. Where they are a node's own log or state, the node must
-/// stop.
+/// An error from decoding. A node must stop if it cannot decode its own log or state.
 #[derive(Debug, thiserror::Error)]
 pub enum DecodeError {
-    /// Nothing there.
     #[error("the {what} is empty: restore the file that it came from, or rejoin as a new node")]
     Empty {
-        /// What was read.
+        /// The type of data being decoded.
         what: &'static str,
     },
-    /// Written by another version of the program.
     #[error(
         "the {what} has format version {found}, but this build supports up to {newest}: use the \
          strongroom version that wrote it, or a newer one"
     )]
     UnsupportedVersion {
-        /// What was read.
+        /// The type of data being decoded.
         what: &'static str,
-        /// The version found.
         found: u16,
-        /// The newest version that this program reads.
+        /// The newest version that this build can read.
         newest: u16,
     },
-    /// A command, outcome, row or field of a newer program.
+    /// A command, outcome, row or field from a newer release.
     #[error("the {what} contains data that this build does not support: use a newer strongroom")]
     Unknown {
-        /// What was read.
+        /// The type of data being decoded.
         what: &'static str,
     },
-    /// The bytes are no encoded message.
+    /// The bytes are not a valid protobuf message.
     #[error("the {what} is damaged")]
     Malformed {
-        /// What was read.
+        /// The type of data being decoded.
         what: &'static str,
-        /// What the parser says.
         #[source]
         source: prost::DecodeError,
     },
-    /// A field holds what no encoder writes.
+    /// A field has a value that no encoder produces.
     #[error("the {what} is damaged: its field {field} is not valid")]
     Field {
-        /// What was read.
+        /// The type of data being decoded.
         what: &'static str,
-        /// The field.
         field: &'static str,
     },
-    /// The first bytes are not those of a state.
     #[error("not a strongroom state file: the magic bytes are wrong")]
     NotAState,
-    /// A row is longer than any encoder writes.
+    /// A row exceeds the maximum encoded length.
     #[error("the state is damaged: a row has an invalid length of {bytes} bytes")]
     RowTooLong {
-        /// The length it claims.
+        /// The declared length.
         bytes: u32,
     },
-    /// The rows were not all there.
     #[error("the state is damaged: found {found} rows, but expected {expected}")]
     RowCount {
-        /// Rows found.
         found: u64,
-        /// Rows written.
         expected: u64,
     },
-    /// The rows contradict each other.
     #[error("the state is damaged: its rows are inconsistent ({what})")]
     Contradiction {
-        /// What does not fit.
+        /// Description of the inconsistency.
         what: &'static str,
     },
     /// The reader failed, or ended before the last row.
@@ -112,7 +103,7 @@ pub enum DecodeError {
 }
 
 impl DecodeError {
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -129,117 +120,89 @@ impl DecodeError {
     }
 }
 
-/// The bytes of a log entry: the version, then the request.
+/// Encodes a log entry: a version byte followed by the request.
 #[must_use]
 pub fn encode_request(request: &Request) -> Vec<u8> {
     framed(REQUEST_VERSION, &request::to_wire(request))
 }
 
-/// Reads a log entry.
-///
-/// # Errors
-/// When version or command are unknown to this program, or the bytes are damaged.
+/// Decodes a log entry. Fails on an unsupported version or command.
 pub fn decode_request(bytes: &[u8]) -> Result<Request, DecodeError> {
     request::from_wire(unframed("log entry", REQUEST_VERSION, bytes)?)
 }
 
-/// Refuses what is of a level that this program does not know: for who reads a log or a state without
-/// taking part in the fleet. Who does looks at the levels that it works with.
+/// Returns [`DecodeError::Unknown`] if this build does not support the feature level.
 ///
-/// # Errors
-/// [`DecodeError::Unknown`].
+/// Intended for tools that read a log or state offline. A running coordinator checks its own
+/// supported levels instead.
 pub fn require_known(what: &'static str, level: Level) -> Result<(), DecodeError> {
     if level > Level::NEWEST { Err(DecodeError::Unknown { what }) } else { Ok(()) }
 }
 
-/// The bytes of an outcome: the version, then the outcome.
+/// Encodes an outcome: a version byte followed by the outcome.
 #[must_use]
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
     framed(OUTCOME_VERSION, &outcome::to_wire(outcome))
 }
 
-/// Reads an outcome.
-///
-/// # Errors
-/// When version or outcome are unknown to this program, or the bytes are damaged.
+/// Decodes an outcome. Fails on an unsupported version or outcome.
 pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
     outcome::from_wire(unframed("outcome", OUTCOME_VERSION, bytes)?)
 }
 
-/// The bytes of an entry of the audit log, over which its hash goes. They have no version of their own:
-/// the label of the hash has it.
+/// Encodes an audit entry into the bytes that are hashed. There is no version byte, because the
+/// hash label includes the version.
 #[must_use]
 pub fn encode_audit_entry(entry: &AuditEntry) -> Vec<u8> {
     audit::put_entry(entry).encode_to_vec()
 }
 
-/// Reads an entry of the audit log.
-///
-/// # Errors
-/// When the bytes are damaged, or of a newer program.
+/// Decodes an audit entry. Fails if it was written by a newer release.
 pub fn decode_audit_entry(bytes: &[u8]) -> Result<AuditEntry, DecodeError> {
     audit::get_entry(exact(audit::WHAT, bytes)?)
 }
 
-/// The number of an encoded entry, for somebody to whom its hash says that the rest is as it was written.
+/// Decodes only the number of an audit entry, for callers that verify the rest by its hash.
 pub(crate) fn audit_entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
     audit::entry_number(bytes)
 }
 
-/// The bytes of a request's sender, which a forwarded request travels beside.
+/// Encodes a request's sender, which accompanies a forwarded request.
 #[must_use]
 pub fn encode_sender(sender: &Sender) -> Vec<u8> {
     audit::WireSender::put(sender).encode_to_vec()
 }
 
-/// Reads a request's sender.
-///
-/// # Errors
-/// When the bytes are damaged, or of a newer program.
+/// Decodes a request's sender. Fails if it was written by a newer release.
 pub fn decode_sender(bytes: &[u8]) -> Result<Sender, DecodeError> {
     audit::WireSender::get(exact(audit::WHAT, bytes)?)
 }
 
-/// Writes the whole state as a stream of rows, in writes of some 64 KiB.
-///
-/// # Errors
-/// Those of the writer.
+/// Writes the whole state as a stream of rows, in chunks of about 64 KiB.
 pub fn write_state(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
     state::write(state, out)
 }
 
-/// The first part of what [`write_state`] writes. Both parts take as long, and may be written at the same
-/// time.
-///
-/// # Errors
-/// Those of the writer.
+/// Writes the first part of the output of [`write_state`]. The two parts take about equally long
+/// and can be written concurrently.
 pub fn write_state_first(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
     state::write_first(state, out)
 }
 
-/// What [`write_state`] writes after [`write_state_first`].
-///
-/// # Errors
-/// Those of the writer.
+/// Writes the part of the output of [`write_state`] that follows [`write_state_first`].
 pub fn write_state_rest(state: &State, out: &mut dyn io::Write) -> io::Result<()> {
     state::write_rest(state, out)
 }
 
-/// Reads a whole state, up to and with its end row and not beyond. Whether the bytes are those
-/// once written is for the caller to know by a digest; what is found here is only a state that
-/// could not be worked with.
+/// Reads a state up to and including its end row, and no further.
 ///
-/// # Errors
-/// When version or row are unknown to this program, the bytes are damaged or cut short, or the
-/// reader fails.
+/// Detects only unsupported, truncated or structurally invalid data. The caller must verify
+/// integrity with a checksum.
 pub fn read_state(input: &mut dyn io::Read) -> Result<State, DecodeError> {
     state::read(input)
 }
 
-/// The same for who takes no part in the fleet: see [`require_known`].
-///
-/// # Errors
-/// As [`read_state`], or when the state is of a newer level.
+/// Like [`read_state`], but also rejects an unsupported feature level. See [`require_known`].
 pub fn read_known_state(input: &mut dyn io::Read) -> Result<State, DecodeError> {
     let state = read_state(input)?;
     require_known("state", state.level())?;
@@ -269,8 +232,8 @@ fn unframed<M: Message + Default>(
     exact(what, bytes)
 }
 
-/// Decodes a message of which nothing is skipped: protobuf would pass over a newer program's
-/// fields in silence, and two replicas would come to different states.
+/// Decodes a message and rejects unknown fields. Protobuf would silently skip fields from a newer
+/// release, and replicas would diverge.
 fn exact<M: Message + Default>(what: &'static str, bytes: &[u8]) -> Result<M, DecodeError> {
     let message = M::decode(bytes).map_err(|source| DecodeError::Malformed { what, source })?;
     if message.encode_to_vec() != bytes {

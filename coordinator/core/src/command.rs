@@ -1,6 +1,7 @@
-//! What can be asked of the replicated state. Everything a command needs arrives inside it: ids
-//! and nonces are drawn by the proposer, time is stamped by the leader. Who may send which command
-//! is decided before, by the shell.
+//! Commands for the replicated state machine.
+//!
+//! Each command carries all of its inputs: the proposer generates IDs and nonces, and the leader
+//! sets the time. The coordinator's service layer authorizes a command before it is proposed.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -26,142 +27,149 @@ use crate::rows::{
 };
 use crate::voters::Voters;
 
-/// One log entry.
+/// The payload of one Raft log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Request {
-    /// The client's session and the request's number in it, from 1. A repeat of a number is
-    /// answered from memory and has no second effect; after a refusal whose code is retryable it is
-    /// executed anew. `None` for the coordinators' own commands.
+    /// The client session and the request's number within it, starting at 1. `None` for the
+    /// coordinators' own commands.
+    ///
+    /// A duplicate request returns the cached outcome without running again, unless that outcome
+    /// was a retryable rejection.
     pub session: Option<(SessionId, u64)>,
-    /// The leader's time. May lie before the state's time; the larger one counts.
+    /// The leader's time. Log time becomes the later of this value and its current value.
     pub time: LogTime,
-    /// Who asks, for the audit log; stamped by the coordinator that knows. `None` in a log of before
-    /// the audit log: what such an entry does is not recorded.
+    /// The sender, for the audit log, as set by the authenticating coordinator. `None` in entries
+    /// that predate the audit log, which are not audited.
     pub sender: Option<Sender>,
-    /// What to do.
     pub command: Command,
 }
 
-/// What the log says about an entry besides its bytes. The same on every node.
+/// Raft metadata for a log entry. It is identical on every node.
 #[derive(Debug, Clone, Copy)]
 pub struct LogContext<'a> {
-    /// Where the entry stands in the log.
+    /// The entry's log index.
     pub index: LogIndex,
     /// The voters as of this index.
     pub voters: &'a Voters,
 }
 
-/// A change of the state.
+/// A change to the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Command {
     /// Creates the fleet. The first command of every log.
     InitFleet(InitFleet),
     /// Adds a workload cluster.
     RegisterCluster(RegisterCluster),
-    /// Makes an agent instance the one that may commit.
+    /// Makes an agent instance the only one that may commit backups for its cluster.
     AcquireEpoch(AcquireEpoch),
-    /// Begins an upload.
+    /// Starts an upload.
     OpenUpload(OpenUpload),
-    /// Prolongs an upload or read lease.
+    /// Extends an upload or read lease.
     RenewLease(RenewLease),
-    /// Gives an upload up.
+    /// Ends an upload without committing it.
     EndUpload(EndUpload),
-    /// Makes a recovery point.
+    /// Commits a backup.
     CommitPoint(Box<CommitPoint>),
-    /// Pins a point while somebody reads it.
+    /// Pins a backup while it is being read.
     OpenReadLease(OpenReadLease),
-    /// Ends a read.
+    /// Releases a read lease.
     EndReadLease(EndReadLease),
-    /// Ends leases whose time is over. Proposed by the leader: an end is always a log entry.
+    /// Ends expired leases. Proposed by the leader, because a lease ends only through a log entry.
     ExpireLeases(ExpireLeases),
-    /// Forgets sessions nobody has used for [`crate::limits::SESSION_IDLE_MS`].
+    /// Removes sessions that have been idle for [`crate::limits::SESSION_IDLE_MS`].
     ExpireSessions(ExpireSessions),
-    /// Records what a node found that it holds, or does not hold any more.
+    /// Records the bundles that a node found present or missing on its disk.
     RecordHolders(RecordHolders),
-    /// Tells people something, or tells it again.
+    /// Opens or updates a finding.
     RaiseFinding(RaiseFinding),
-    /// Takes a finding back.
+    /// Closes a finding.
     ClearFinding(ClearFinding),
-    /// Admits a coordinator and gives it its id.
+    /// Admits a coordinator and assigns its ID.
     AddNode(AddNode),
-    /// Begins to change who votes.
+    /// Starts a change to the set of voters.
     BeginChange(BeginChange),
-    /// Lets the change reach Raft, once every needed bundle is on a majority of the new voters.
-    /// Proposed by the leader, until it is accepted.
+    /// Allows the Raft membership change to proceed once every required bundle is on a quorum of
+    /// the new voters. The leader retries it until it is accepted.
     SealChange(OfChange),
-    /// Ends the change. Proposed by the leader when Raft has the new voters, or by an admin who
-    /// gives it up before it was sealed.
+    /// Ends the voter change. Proposed by the leader once Raft has the new voters, or by an admin
+    /// to cancel a change that is not yet sealed.
     EndChange(OfChange),
-    /// Removes a coordinator that does not vote.
+    /// Removes a non-voting coordinator.
     RemoveNode(RemoveNode),
-    /// Proves that one leader led while a snapshot was read from it (S1): appended by that leader
-    /// alone, in that term, after the last byte. Changes nothing.
+    /// Proves that the leader did not change while a snapshot was read from it (S1). Only that
+    /// leader appends it, in the same term, after the last byte. It does not modify the state.
     SealSnapshot(SealSnapshot),
-    /// Begins to bring a snapshot's state into an empty fleet.
+    /// Starts restoring a coordinator snapshot into an empty fleet.
     BeginRestore(BeginRestore),
-    /// The next bytes of that state.
+    /// Adds the next chunk of the snapshot's state.
     RestorePiece(RestorePiece),
-    /// Lets it take effect.
+    /// Activates the restored state.
     FinishRestore(FinishRestore),
-    /// Gives it up.
+    /// Cancels the snapshot restore.
     AbandonRestore(AbandonRestore),
-    /// Makes a node the only voter after a majority was lost for good. Never proposed: written to
-    /// that node's own log while it is stopped, behind the membership that says so.
+    /// Makes a node the only voter after the quorum is permanently lost.
+    ///
+    /// Never proposed through Raft. It is written directly to the stopped node's log, after the
+    /// corresponding membership entry.
     RecoverByForce(Box<RecoverByForce>),
-    /// Tells the others where a coordinator is reached from now on.
+    /// Changes a coordinator's address.
     MoveNode(MoveNode),
-    /// Begins to move the bundles between the coordinators' disks and the bucket, or ends that.
+    /// Starts or completes a migration of bundles between the coordinators' disks and the bucket.
     SetBundleHome(SetBundleHome),
-    /// Makes an object of the bucket known before its first byte is written.
+    /// Registers a bucket object before its first byte is written.
     AnnounceObject(AnnounceObject),
-    /// Records what the leader copied to the bucket, found missing there, or deleted.
+    /// Records the objects that the leader copied to the bucket, found missing or deleted.
     RecordObjects(RecordObjects),
-    /// Records how a scheduled snapshot ended.
+    /// Records the result of a scheduled snapshot.
     RecordSnapshot(Box<RecordSnapshot>),
     /// Records that a user saved a snapshot of the state at this log index.
     RecordManualSnapshot(LogIndex),
-    /// Records the fleet's certificate authority, once.
+    /// Records the fleet's CA. It can be set only once.
     SetAuthority(SetAuthority),
-    /// Makes a one-time token known by which a coordinator may join.
+    /// Creates a one-time token with which a coordinator can join.
     CreateJoinToken(CreateJoinToken),
-    /// Admits the coordinator that a token is for.
+    /// Admits the coordinator for which a join token was created.
     RedeemJoinToken(RedeemJoinToken),
-    /// Raises the active level, once every member supports it. Proposed by the leader.
+    /// Raises the active feature level once every member supports it. Proposed by the leader.
     RaiseLevel(RaiseLevel),
-    /// Says that the clocks jumped (T1): nothing ends by time until an admin confirms it. Proposed
-    /// by the leader.
+    /// Records a clock jump (T1). Nothing expires until an admin confirms the time. Proposed by the
+    /// leader.
     FreezeTime(FreezeTime),
-    /// An admin says that the clocks are right now. The entry's time is the clocks' median.
+    /// Records an admin's confirmation that the clocks are correct. The entry's time is the median
+    /// of the clocks.
     ConfirmTime(ConfirmTime),
-    /// Records an act that is no command of its own, or one that was refused before it became one.
+    /// Records an audit event for an action that has no command, or for a request that was rejected
+    /// before it became a command.
     RecordAct(Box<RecordAct>),
-    /// About keys: which came before, which are wanted, which were shown.
+    /// A key management command, such as a rotation or a share attestation.
     Keys(Box<KeysCommand>),
-    /// Makes a token known by which agents or an operator enrol.
+    /// Creates an enrollment token for agents or a user.
     CreateEnrolToken(Box<CreateEnrolToken>),
-    /// Enrols whom a token is for, or has it wait for approval.
+    /// Enrolls the token's holder, or queues the enrollment for approval.
     RedeemEnrolToken(Box<RedeemEnrolToken>),
-    /// Records that a party gets a new certificate over its still valid one.
+    /// Records the renewal of a principal's still valid certificate.
     RecordCertificate(RecordCertificate),
-    /// Makes all certificates void that a party has.
+    /// Revokes all certificates of a principal.
     RevokeParty(RevokeParty),
-    /// Approves or rejects an agent that waits.
+    /// Approves or rejects a pending agent enrollment.
     DecideEnrolment(DecideEnrolment),
-    /// Asks for an act that needs a second admin and waits.
+    /// Creates a pending change, which needs a second admin's approval and a delay.
     RequestAct(RequestAct),
-    /// Approves such an act, or cancels it.
+    /// Approves or cancels a pending change.
     DecideAct(DecideAct),
-    /// Does it, when it is due. Proposed by the leader.
+    /// Executes a pending change that is due. Proposed by the leader.
     PerformAct(PerformAct),
-    /// Makes such acts wait longer.
+    /// Increases the delay for pending changes.
     SetActDelay(SetActDelay),
-    /// Holds a recovery point: nobody can delete it before a date.
+    /// Protects a backup from deletion until a date.
     HoldPoint(HoldPoint),
-    /// Replaces the fleet's policies; where a cluster would keep less, that is an act that waits.
+    /// Replaces the retention policies. If a cluster would keep fewer backups, this creates a
+    /// pending change.
     SetPolicies(SetPolicies),
-    /// Changes a cluster's labels; where it would keep less, that is an act that waits.
+    /// Changes a cluster's labels. If the cluster would keep fewer backups, this creates a pending
+    /// change.
     SetLabels(Box<SetLabels>),
-    /// Removes points that have no reason to stay. Proposed by the leader.
+    /// Prunes backups that no policy or hold keeps. Proposed by the leader.
     RemovePoints(RemovePoints),
     /// Records the version of a cluster's agent.
     RecordAgent(RecordAgent),
@@ -228,15 +236,17 @@ impl Command {
         }
     }
 
-    /// Whether the active level must have it: not of the command that raises the level, nor of one
-    /// that no leader proposes and only the node reads whose stopped program wrote it.
+    /// Returns whether the command requires its feature level to be active.
+    ///
+    /// The exceptions are raising the level, and forced recovery, which no leader proposes and
+    /// which is read only by the node that wrote it.
     #[must_use]
     pub const fn waits_for_level(&self) -> bool {
         !matches!(self, Self::RaiseLevel(_) | Self::RecoverByForce(_))
     }
 
-    /// The level a program needs to apply it. A new command has that of the release it comes with:
-    /// whoever adds one decides it here.
+    /// Returns the feature level that is required to apply the command. A new command gets the
+    /// level of the release that introduces it.
     #[must_use]
     pub fn level(&self) -> Level {
         match self {
@@ -268,7 +278,7 @@ impl Command {
             | Self::EndChange(_)
             | Self::RemoveNode(_)
             | Self::SealSnapshot(_) => Level::new(1),
-            // What follows it in the log may be of the level it raises to.
+            // Later log entries may need the new level.
             Self::RaiseLevel(command) => command.to,
             Self::FreezeTime(_)
             | Self::ConfirmTime(_)
@@ -300,60 +310,59 @@ impl Command {
     }
 }
 
-/// See [`Command::InitFleet`]. The same one again answers the same.
+/// See [`Command::InitFleet`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InitFleet {
-    /// The fleet's identity, drawn by the proposer.
+    /// The fleet ID, generated by the proposer.
     pub fleet: FleetId,
-    /// What people call it; an RFC 1123 label like a cluster's name.
+    /// The fleet name. Like a cluster name, it is an RFC 1123 label.
     pub name: String,
-    /// The public halves of the recovery key.
+    /// The public parts of the recovery key.
     pub recovery: RecoveryPublicKey,
 }
 
-/// See [`Command::RegisterCluster`]. The same one again answers the same.
+/// See [`Command::RegisterCluster`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RegisterCluster {
-    /// The cluster's identity, drawn by the proposer.
+    /// The cluster ID, generated by the proposer.
     pub cluster: ClusterId,
-    /// What people call it; unique in the fleet.
+    /// The cluster name, which is unique in the fleet.
     pub name: String,
-    /// The key that signs everything the cluster sends.
+    /// The public key that verifies everything the cluster sends.
     pub signing_key: SigningPublicKey,
-    /// Labels that policies select by.
+    /// Labels that retention policies select on.
     pub labels: BTreeMap<String, String>,
-    /// UID of the `kube-system` namespace, where the cluster is Kubernetes; unique in the fleet.
+    /// UID of the `kube-system` namespace, for a Kubernetes cluster. Unique in the fleet.
     pub kube_system_uid: Option<String>,
 }
 
-/// See [`Command::AcquireEpoch`]. The instance that holds the epoch gets it back; another one gets
-/// the next, and the uploads of the one before end.
+/// See [`Command::AcquireEpoch`]. The active instance gets its current epoch again. Any other
+/// instance gets a new epoch, which ends the previous instance's uploads.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AcquireEpoch {
     /// The agent's cluster.
     pub cluster: ClusterId,
-    /// Drawn by the agent when it starts.
+    /// Generated by the agent at startup.
     pub instance: Instance,
 }
 
-/// See [`Command::OpenUpload`]. The same one again answers the same.
+/// See [`Command::OpenUpload`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenUpload {
     /// The agent's cluster.
     pub cluster: ClusterId,
     /// The agent's epoch.
     pub epoch: Epoch,
-    /// Drawn by the proposer.
+    /// Generated by the proposer.
     pub lease: LeaseId,
-    /// The point that the new one will follow, which must be the head; 0 before the first. What it
-    /// needs stays while the lease lives.
+    /// The preceding backup, which must be the head, or 0 for the first backup. Its bundles stay
+    /// pinned while the lease is active.
     pub parent: Sequence,
-    /// Milliseconds until the lease may be ended, from now and from each renewal.
+    /// Lease duration in milliseconds, measured from creation and from each renewal.
     pub ttl_ms: u64,
 }
 
-/// See [`Command::RenewLease`]. A lease whose time is over but which no log entry has ended yet is
-/// still live and may be renewed.
+/// See [`Command::RenewLease`]. An expired lease can still be renewed until a log entry ends it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RenewLease {
     /// An upload or read lease.
@@ -365,158 +374,158 @@ pub struct RenewLease {
 pub struct EndUpload {
     /// The upload's lease.
     pub lease: LeaseId,
-    /// Why.
     pub reason: UploadEnd,
 }
 
-/// Why an agent ends an upload without a commit.
+/// The reason why an agent ends an upload without committing it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum UploadEnd {
-    /// The agent does not want it any more.
+    /// The agent canceled the upload.
     Abandoned,
-    /// Something went wrong.
+    /// The upload failed.
     Failed,
 }
 
-/// See [`Command::CommitPoint`]. An exact repeat of the head's commit answers the same; the bundles
-/// it added may be left out of a repeat.
+/// See [`Command::CommitPoint`]. Repeating the head's commit returns the same outcome. The repeat
+/// may omit the added bundles.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CommitPoint {
     /// The agent's cluster.
     pub cluster: ClusterId,
     /// The agent's epoch.
     pub epoch: Epoch,
-    /// The upload. Required when the content changed.
+    /// The upload lease. Required if the content changed, unless the commit carries its bundles
+    /// inline.
     pub lease: Option<LeaseId>,
-    /// The new point: the head's and one, 1 for the first.
+    /// The new backup's sequence number, which must be the cluster's next one. The first is 1.
     pub sequence: Sequence,
-    /// The head's manifest, zero before the first point.
+    /// The head's manifest, or zero for the first backup.
     pub parent_manifest: BundleId,
-    /// When the agent collected, by its clock.
+    /// Time at which the agent read the sources, by the agent's clock.
     pub taken: LogTime,
-    /// What changed.
     pub content: Content,
-    /// Per source, whether the content is known to be complete. One entry per source.
+    /// The backup status, with one entry per source.
     pub proofs: Vec<Proof>,
-    /// Number of restorable items in the whole point.
+    /// Number of restorable items in the whole backup.
     pub items: u64,
-    /// Bytes of all items in clear.
+    /// Total plaintext size of the items.
     pub logical_bytes: u64,
 }
 
-/// What a commit says of the point's content.
+/// The content of a backup, relative to its parent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Content {
-    /// There is a new manifest.
+    /// The backup has a new manifest.
     Changed(ChangedContent),
-    /// The point equals its predecessor. The signature is over the
-    /// [`proto_types::PointStatement`] of this commit with the head's manifest and key bundle.
+    /// The backup is identical to its parent. The signature covers the
+    /// [`proto_types::PointStatement`] of this commit, with the head's manifest and key bundle.
     Unchanged {
-        /// Ed25519 by the cluster's signing key.
+        /// Ed25519 signature by the cluster's signing key.
         signature: [u8; 64],
     },
 }
 
-/// The bundles of a point that differs from its predecessor. It needs what its parent needs,
-/// less `dropped`, with `added`; among that exactly one key bundle and wraps, the manifest, and
-/// the full manifest that a delta is against.
+/// The bundles of a backup that differs from its parent.
+///
+/// The backup requires its parent's bundles, minus `dropped`, plus `added`. That set must contain
+/// exactly one key bundle and its wrapped keys, the manifest, and the base of an incremental
+/// manifest.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ChangedContent {
-    /// Bundles sealed for this point.
+    /// Bundles created for this backup.
     pub added: Vec<AddedBundle>,
-    /// Bundles that the parent needs and this point does not; collect their ids into it.
+    /// Bundles that the parent requires and this backup does not. Build it by collecting their IDs.
     pub dropped: Dropped,
     /// The new manifest, which is among `added`.
     pub manifest: BundleId,
-    /// The key bundle that opens everything.
+    /// The key bundle that decrypts the backup.
     pub key_bundle: BundleId,
-    /// The wraps of that key bundle.
+    /// The wrapped keys for that key bundle.
     pub wraps: BundleId,
 }
 
-/// A bundle that a commit brings in. The coordinator that takes the commit fills this in from the
-/// file it verified, never from what the agent says: `apply` cannot see that id and header belong
-/// to one file.
+/// A bundle that a commit adds.
+///
+/// The receiving coordinator must fill this in from the file that it verified, never from the
+/// agent's request, because `apply` cannot check that the ID and the header belong to the same
+/// file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddedBundle {
     /// SHA-256 of the file.
     pub id: BundleId,
     /// Length of the file.
     pub bytes: u64,
-    /// The clear header, as signed.
+    /// The plaintext header, exactly as signed.
     pub header: Vec<u8>,
-    /// The signature over it.
+    /// The signature of the header.
     pub signature: [u8; 64],
-    /// The nodes that have it on stable storage.
+    /// The nodes that have the bundle on stable storage.
     pub holders: Vec<NodeId>,
-    /// Whether it is in the bucket, read back whole, under the name announced for this upload.
+    /// Whether the bundle is in the bucket under the name announced for this upload, and was read
+    /// back intact.
     pub in_bucket: bool,
-    /// The whole file, where this entry carries it (decision 0018); empty where nodes or the bucket
-    /// have it already.
+    /// The whole file if it is stored inline in this entry (decision 0018). Empty if the nodes or
+    /// the bucket already have it.
     pub carried: Vec<u8>,
 }
 
-/// See [`Command::OpenReadLease`]. The same one again answers the same.
+/// See [`Command::OpenReadLease`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct OpenReadLease {
-    /// Drawn by the proposer.
+    /// Generated by the proposer.
     pub lease: LeaseId,
-    /// Whose point.
     pub cluster: ClusterId,
-    /// Which point; what it needs stays while the lease lives.
+    /// The backup to read. Its bundles stay pinned while the lease is active.
     pub sequence: Sequence,
-    /// What for.
     pub purpose: ReadPurpose,
-    /// Milliseconds until the lease may be ended, from now and from each renewal.
+    /// Lease duration in milliseconds, measured from creation and from each renewal.
     pub ttl_ms: u64,
 }
 
 /// See [`Command::EndReadLease`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EndReadLease {
-    /// The read lease.
     pub lease: LeaseId,
 }
 
-/// See [`Command::ExpireLeases`]. Those that were renewed meanwhile are left alone.
+/// See [`Command::ExpireLeases`]. Leases that were renewed in the meantime are skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpireLeases {
-    /// At most [`crate::limits::EXPIRED_MAX`], as [`crate::State::leases_due`] gives them.
+    /// At most [`crate::limits::EXPIRED_MAX`] leases, from [`crate::State::leases_due`].
     pub leases: Vec<LeaseId>,
 }
 
-/// See [`Command::ExpireSessions`]. Those that were used meanwhile are left alone.
+/// See [`Command::ExpireSessions`]. Sessions that were used in the meantime are skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ExpireSessions {
-    /// At most [`crate::limits::EXPIRED_MAX`], as [`crate::State::sessions_due`] gives them.
+    /// At most [`crate::limits::EXPIRED_MAX`] sessions, from [`crate::State::sessions_due`].
     pub sessions: Vec<SessionId>,
 }
 
-/// See [`Command::RecordHolders`]. Truth is truth: `absent` counts even where it leaves a bundle
-/// with less than a majority.
+/// See [`Command::RecordHolders`]. `absent` is applied even if that leaves a bundle on less than a
+/// quorum.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordHolders {
-    /// The node that looked at its own files.
+    /// The node that checked its own files.
     pub node: NodeId,
-    /// Bundles it has on stable storage. Unknown ones are ignored.
+    /// Bundles that the node has on stable storage. Unknown IDs are ignored.
     pub present: Vec<BundleId>,
-    /// Bundles it lost, or found damaged.
+    /// Bundles that are missing or damaged on the node.
     pub absent: Vec<BundleId>,
-    /// [`crate::Home::changed`] as the node had applied it when it looked: what it said it had
-    /// before the last change it may have deleted since.
+    /// The value of [`crate::Home::changed`] that the node had applied when it checked. A copy
+    /// reported before the latest change may have been deleted since.
     pub home: LogIndex,
 }
 
-/// See [`Command::RaiseFinding`]. Raised again, a finding keeps its `since`.
+/// See [`Command::RaiseFinding`]. A finding that is raised again keeps its `since`.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RaiseFinding {
-    /// Which finding.
     pub key: FindingKey,
-    /// How bad.
     pub severity: Severity,
-    /// What is wrong. Never names an item: coordinators hold no plaintext (K1).
+    /// Description of the problem. Never names an item, because coordinators hold no plaintext
+    /// (K1).
     pub message: String,
-    /// What to do about it.
+    /// Suggested fix.
     pub remedy: String,
     /// Backups of the cluster to hold while the finding is open, in addition to those it holds already.
     pub held: Vec<Sequence>,
@@ -525,75 +534,73 @@ pub struct RaiseFinding {
 /// See [`Command::ClearFinding`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClearFinding {
-    /// Which finding.
     pub key: FindingKey,
 }
 
 /// See [`Command::AddNode`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AddNode {
-    /// What people call it; an RFC 1123 label, unique among the nodes that belong to the fleet.
+    /// The node name: an RFC 1123 label that is unique among the fleet's members.
     pub name: String,
-    /// `host:port` of its gRPC.
+    /// The node's gRPC address, as `host:port`.
     pub address: String,
 }
 
-/// See [`Command::BeginChange`]. The same one again answers the same.
+/// See [`Command::BeginChange`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeginChange {
-    /// The voters after it: one more or one less than now.
+    /// The voters after the change, with exactly one added or removed.
     pub voters: BTreeSet<NodeId>,
-    /// The voter that goes, if it is to leave the fleet with it.
+    /// The departing voter, if it should also be removed from the fleet.
     pub remove: Option<NodeId>,
 }
 
-/// See [`Command::SealChange`] and [`Command::EndChange`]: which change is meant.
+/// Identifies the voter change for [`Command::SealChange`] and [`Command::EndChange`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OfChange {
-    /// Where in the log it was begun.
+    /// Log index at which the change started.
     pub begun: LogIndex,
 }
 
-/// See [`Command::RemoveNode`]. Of a removed one it answers the same.
+/// See [`Command::RemoveNode`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemoveNode {
-    /// Which.
     pub node: NodeId,
 }
 
 /// See [`Command::SealSnapshot`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SealSnapshot {
-    /// Drawn for this snapshot, so that each has an entry of its own.
+    /// Generated per snapshot, so that each snapshot has its own log entry.
     pub nonce: [u8; 16],
 }
 
-/// See [`Command::BeginRestore`]. Of the same state it answers how far it has come.
+/// See [`Command::BeginRestore`]. Repeating it for the same state returns the progress so far.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeginRestore {
-    /// Names the restore, like the lease of an upload; drawn by the proposer.
+    /// Identifies the restore, as a lease ID identifies an upload. Generated by the proposer.
     pub restore: LeaseId,
-    /// The fleet that the snapshot is of, which must be this one: it is part of what every bundle
-    /// is sealed and signed for.
+    /// The snapshot's fleet ID. It must match this fleet, because every bundle's encryption and
+    /// signature are bound to it.
     pub fleet: FleetId,
-    /// That fleet's name.
+    /// The snapshot's fleet name.
     pub fleet_name: String,
-    /// Do not compare the name.
+    /// Whether to skip the check of the fleet name.
     pub force: bool,
     /// SHA-256 of the encoded state.
     pub state_sha256: [u8; 32],
-    /// Its length.
+    /// Length of the encoded state.
     pub state_bytes: u64,
-    /// The coordinators of then, which must not come back.
+    /// The snapshot's coordinators, which must not rejoin.
     pub nodes: BTreeSet<NodeId>,
 }
 
-/// See [`Command::RestorePiece`]. Pieces come in order; one again answers the same.
+/// See [`Command::RestorePiece`]. Chunks must arrive in order. Idempotent.
 #[derive(Clone, PartialEq, Eq)]
 pub struct RestorePiece {
-    /// The restore.
+    /// The restore ID.
     pub restore: LeaseId,
-    /// Where in the encoded state the piece begins.
+    /// Byte offset of the chunk in the encoded state.
     pub offset: u64,
     /// At most [`crate::limits::RESTORE_PIECE_BYTES_MAX`].
     pub bytes: Arc<[u8]>,
@@ -605,155 +612,156 @@ impl std::fmt::Debug for RestorePiece {
     }
 }
 
-/// See [`Command::FinishRestore`]. Once done it answers the same.
+/// See [`Command::FinishRestore`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinishRestore {
-    /// The restore.
+    /// The restore ID.
     pub restore: LeaseId,
 }
 
 /// See [`Command::AbandonRestore`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AbandonRestore {
-    /// The restore.
+    /// The restore ID.
     pub restore: LeaseId,
 }
 /// See [`Command::RecoverByForce`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecoverByForce {
-    /// The node that remains.
+    /// The surviving node.
     pub node: NodeId,
-    /// What people call it.
+    /// The node's name.
     pub name: String,
-    /// `host:port` of its gRPC.
+    /// The node's gRPC address, as `host:port`.
     pub address: String,
-    /// Everybody whom Raft replicated to before.
+    /// All Raft members before the recovery.
     pub members: BTreeSet<NodeId>,
-    /// Up to where the node knew its log to be committed.
+    /// The last log index that the node knew to be committed.
     pub committed: LogIndex,
 }
 
-/// See [`Command::MoveNode`]. The same one again answers the same.
+/// See [`Command::MoveNode`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MoveNode {
-    /// Which.
     pub node: NodeId,
-    /// What people call it; counts only for one of the first members, whose name only Raft knows.
+    /// The node's name. Used only for an initial member, whose name is known only to Raft.
     pub name: String,
-    /// Its new `host:port`.
+    /// The new address, as `host:port`.
     pub address: String,
 }
 /// See [`Command::SetBundleHome`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum SetBundleHome {
-    /// Bundles of new points go there from now on, and all others follow.
+    /// Starts a migration. New bundles go to the destination immediately, and existing bundles are
+    /// copied there.
     Begin {
-        /// Where to.
+        /// The destination.
         to: BundleHome,
     },
-    /// Every bundle is there. Proposed by the leader, until it is accepted.
+    /// Completes the migration once every bundle is at the destination. The leader retries it until
+    /// it is accepted.
     Settle {
-        /// Where in the log the move was begun.
+        /// Log index at which the migration started.
         began: LogIndex,
     },
 }
 
-/// See [`Command::AnnounceObject`]. The same one again answers the same.
+/// See [`Command::AnnounceObject`]. Idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AnnounceObject {
-    /// The upload.
+    /// The upload lease.
     pub lease: LeaseId,
-    /// The bundle.
     pub bundle: BundleId,
-    /// Its length.
+    /// The bundle's size.
     pub bytes: u64,
 }
 
-/// See [`Command::RecordObjects`]. Truth is truth: `absent` counts even where it leaves a bundle
-/// nowhere.
+/// See [`Command::RecordObjects`]. `absent` is applied even if that leaves a bundle without any
+/// copy.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordObjects {
-    /// The move that the leader copied for; of another one, `present` counts for nothing.
+    /// Log index at which the migration started. `present` is ignored unless that migration is the
+    /// current one.
     pub began: LogIndex,
-    /// Bundles that are in the bucket now, read back whole. Unknown ones are ignored.
+    /// Bundles that are now in the bucket and were read back intact. Unknown IDs are ignored.
     pub present: Vec<BundleId>,
     /// Bundles whose object is missing or damaged.
     pub absent: Vec<BundleId>,
-    /// Objects that were deleted, as [`crate::State::objects_to_delete`] gave them.
+    /// Deleted objects, from [`crate::State::objects_to_delete`].
     pub gone: Vec<(LogIndex, BundleId)>,
 }
 
 /// See [`Command::RecordSnapshot`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordSnapshot {
-    /// How it ended; `ended` is stamped when this is applied.
+    /// The snapshot's result. `ended` is set when the command is applied.
     pub snapshot: SnapshotRow,
 }
 
-/// See [`Command::SetAuthority`]. The same one again answers the same.
+/// See [`Command::SetAuthority`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetAuthority {
-    /// The root's certificate, DER.
+    /// The DER-encoded root certificate.
     pub root_certificate: Vec<u8>,
-    /// The root's private key, sealed to the recovery key.
+    /// The root's private key, encrypted with the recovery key.
     pub sealed_root_key: Vec<u8>,
 }
 
-/// See [`Command::CreateJoinToken`]. The same one again answers the same, until it is used.
+/// See [`Command::CreateJoinToken`]. Idempotent until the token is used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateJoinToken {
-    /// SHA-256 of the token's secret, which the coordinators never keep.
+    /// SHA-256 hash of the token's secret. Coordinators never store the secret.
     pub token: [u8; 32],
-    /// What the node will be called; as in [`AddNode`].
+    /// The new node's name, as in [`AddNode`].
     pub name: String,
-    /// `host:port` of its gRPC.
+    /// The node's gRPC address, as `host:port`.
     pub address: String,
-    /// Milliseconds until it is refused.
+    /// Milliseconds until the token expires.
     pub ttl_ms: u64,
 }
 
-/// See [`Command::RedeemJoinToken`]. The same one again answers the same, until the token is over.
+/// See [`Command::RedeemJoinToken`]. Idempotent until the token expires.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RedeemJoinToken {
     /// SHA-256 of the token's secret.
     pub token: [u8; 32],
-    /// SHA-256 of the public key to be certified, proved to be the sender's.
+    /// SHA-256 hash of the public key to certify. The sender has proved possession of the key.
     pub key: [u8; 32],
 }
 
-/// See [`Command::RaiseLevel`]. To the active level or one below it answers the same.
+/// See [`Command::RaiseLevel`]. Has no effect unless the level is higher than the active one.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RaiseLevel {
-    /// The level every member supports.
+    /// The feature level that every member supports.
     pub to: Level,
 }
 
-/// See [`Command::FreezeTime`]. While time is frozen it answers the same.
+/// See [`Command::FreezeTime`]. Has no effect if time is already frozen.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FreezeTime {
-    /// What the clocks did.
+    /// The detected clock jump.
     pub jump: Jump,
 }
 
-/// See [`Command::ConfirmTime`]. While time is not frozen it changes nothing.
+/// See [`Command::ConfirmTime`]. Has no effect unless time is frozen.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ConfirmTime;
 
 /// See [`Command::RecordAct`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordAct {
-    /// The act's stable word: lower-case letters and hyphens.
+    /// The stable action name, consisting of lowercase letters and hyphens.
     pub act: String,
-    /// About what.
     pub subject: Subject,
-    /// The code it was refused with; empty: it was accepted.
+    /// The error code, or empty if the action was accepted.
     pub refusal: String,
-    /// How many alike were refused since the last that was recorded; 1 of what was accepted.
+    /// Number of identical rejections since the last recorded one. Must be 1 for an accepted
+    /// action.
     pub count: u64,
 }
 
 impl CommitPoint {
-    /// Whether it carries all bundles that it adds, and so needs no upload before it.
+    /// Returns whether all added bundles are inline, so that no prior upload is needed.
     #[must_use]
     pub fn carries(&self) -> bool {
         match &self.content {
@@ -765,7 +773,7 @@ impl CommitPoint {
         }
     }
 
-    /// Bytes of all bundles that it carries.
+    /// Returns the total size of the inline bundles.
     #[must_use]
     pub fn carried_bytes(&self) -> u64 {
         match &self.content {
@@ -776,7 +784,7 @@ impl CommitPoint {
         }
     }
 
-    /// The bundles that it carries, taken out of it.
+    /// Consumes the commit and returns its inline bundles.
     #[must_use]
     pub fn into_carried(self) -> Vec<(BundleId, Vec<u8>)> {
         match self.content {
@@ -790,17 +798,18 @@ impl CommitPoint {
         }
     }
 
-    /// An upper bound of the entry's length in the log without the bundles that it carries, in
-    /// bytes. `apply` refuses more than
-    /// [`crate::limits::COMMIT_BYTES_MAX`]; an agent asks before it seals a repack that drops too
-    /// many bundles at once.
+    /// Returns an upper bound on the log entry's size in bytes, excluding inline bundles.
+    ///
+    /// `apply` rejects commits above [`crate::limits::COMMIT_BYTES_MAX`]. An agent checks this
+    /// before it encrypts a repack that would drop too many bundles at once.
     #[must_use]
     pub fn entry_bytes(&self) -> u64 {
-        // Ids, numbers, times and field tags outside the lists: 224 bytes at most.
+        // IDs, numbers, timestamps and field tags outside the lists take at most 224 bytes.
         let mut bytes: usize = 256;
         if let Content::Changed(content) = &self.content {
             for bundle in &content.added {
-                // Id, length, signature and tags; a node id is a varint of at most ten bytes.
+                // Count the ID, length, signature and tags. A node ID is a varint of at most ten
+                // bytes.
                 bytes += 32 + 10 + 64 + 18 + bundle.header.len() + 10 * bundle.holders.len();
             }
             bytes += BundlePrefix::LEN * content.dropped.prefixes().len();

@@ -1,6 +1,7 @@
-//! Committing a recovery point: the checks, in the order of who is told what first, and then the
-//! one place where points and bundles come into being. Coordinators believe nothing here that is
-//! not signed by the cluster (K3), and no copy that a node has not fsynced (B1).
+//! Validates and commits backups. The order of the checks determines which error a client gets.
+//!
+//! Coordinators accept only bundles that the cluster has signed (K3), and count only copies that a
+//! node has fsynced (B1).
 
 mod carried;
 mod headers;
@@ -24,13 +25,13 @@ use crate::{bucket, clusters, fleet, keys, leases, limits};
 
 pub(crate) use headers::wraps_facts;
 
-/// What the content of a commit comes to, checked but not yet part of the state.
+/// The validated content of a commit, before it is added to the state.
 struct Prepared {
     manifest: BundleId,
     base: Option<BundleId>,
     key_bundle: BundleId,
     wraps: BundleId,
-    /// Rows of the bundles that the commit brings in.
+    /// Rows of the bundles that the commit adds.
     rows: BTreeMap<BundleId, BundleRow>,
     dropped: Vec<BundleId>,
     needs: OrdSet<BundleId>,
@@ -43,7 +44,8 @@ pub(crate) fn commit(
     command: &CommitPoint,
 ) -> Result<Outcome, Refusal> {
     let cluster = clusters::require(state, &command.cluster)?;
-    // Before everything else: it is done, whatever was done after it.
+    // Check for a repeat first. A commit that succeeded must return success, even if the epoch has
+    // changed since.
     if let Some(outcome) = repeated(state, cluster, command) {
         return Ok(outcome);
     }
@@ -79,28 +81,29 @@ pub(crate) fn commit(
     Ok(install(state, context, command, proofs, prepared))
 }
 
-/// The outcome of the head's commit, if this is that commit again.
+/// Returns the original outcome if `command` repeats the head's commit.
 fn repeated(state: &State, cluster: &Cluster, command: &CommitPoint) -> Option<Outcome> {
     if command.sequence != cluster.head.sequence {
         return None;
     }
     let row = state.point(&cluster.id, command.sequence)?;
-    // Not from the parent's row, which may be gone.
+    // Do not use the parent's row, which may have been pruned.
     let parent_manifest = match row.statement {
         Some(_) => row.manifest,
         None => state.bundle(&row.manifest)?.facts.predecessor.unwrap_or(BundleId::ZERO),
     };
     let same_content = match &command.content {
         Content::Changed(content) => {
-            // Not the added ones: the manifest is theirs by its hash, and whoever takes a repeat may
-            // not have their headers at hand any more.
+            // Do not compare the added bundles. The manifest's hash already determines them, and
+            // the coordinator that receives the repeat may no longer have their headers.
             row.statement.is_none()
                 && row.manifest == content.manifest
                 && row.key_bundle == content.key_bundle
                 && row.wraps == content.wraps
                 && content.dropped.are(&row.dropped)
         }
-        // The signature covers sequence, epoch and time, so the same ones are the same statement.
+        // The signature covers the sequence number, epoch and time, so equal values imply the same
+        // statement.
         Content::Unchanged { .. } => row.statement.is_some(),
     };
     let same = same_content
@@ -139,7 +142,8 @@ fn require_next(cluster: &Cluster, command: &CommitPoint) -> Result<(), Refusal>
     Ok(())
 }
 
-/// New content needs its upload's lease, so that what it builds on was pinned all the time.
+/// Requires an upload lease for changed content. The lease guarantees that the parent's bundles
+/// stayed pinned throughout the upload.
 fn require_lease(state: &State, head: Sequence, command: &CommitPoint) -> Result<(), Refusal> {
     let Some(id) = command.lease else {
         return match command.content {
@@ -148,8 +152,8 @@ fn require_lease(state: &State, head: Sequence, command: &CommitPoint) -> Result
         };
     };
     let lease = state.upload(&id).ok_or(Refusal::LeaseGone { lease: id })?;
-    // A new epoch has ended the uploads of the one before, so the epochs cannot differ while that
-    // holds; E1 does not rest on it.
+    // A new epoch ends the previous epoch's uploads, so the epochs should always match. Compare
+    // them anyway, so that E1 does not depend on that.
     let fits =
         lease.cluster == command.cluster && lease.epoch == command.epoch && lease.parent == head;
     if fits { Ok(()) } else { Err(Refusal::LeaseOfAnother { lease: id }) }
@@ -212,8 +216,8 @@ fn unchanged(
     })
 }
 
-/// Invariant B1: every needed bundle, inherited ones included, is on a majority of the voters, or
-/// in the bucket.
+/// Enforces invariant B1: every required bundle, including inherited ones, is on a quorum of the
+/// voters or in the bucket.
 fn require_durable(
     state: &State,
     context: &Context<'_>,
@@ -227,7 +231,7 @@ fn require_durable(
     Ok(())
 }
 
-/// Everything is checked: the point comes into being. Cannot fail, so it happens as a whole.
+/// Adds the validated backup to the state. This cannot fail, so the commit is atomic.
 fn install(
     state: &mut State,
     context: &mut Context<'_>,
@@ -282,7 +286,7 @@ fn install(
     if let Some(lease) = command.lease {
         leases::end_upload(state, context, lease, LeaseEnd::Committed);
     }
-    // They build on what is the head no more, so they can never be committed: let go of them now.
+    // Other uploads are based on the previous head and can never be committed, so release them now.
     leases::supersede_uploads(state, context, &command.cluster);
     outcome
 }

@@ -1,7 +1,8 @@
-//! Acts that would hurt the fleet if one admin did them alone: they are requested, approved by
-//! another admin, wait, and are done by the leader when they are due by log time. Until then anybody
-//! sees them and any admin may cancel them. Nothing is done while time is frozen, nor while somebody
-//! reads what would go.
+//! Pending changes: destructive operations that need a second admin's approval and a delay.
+//!
+//! The leader executes a change once it is due by log time. Until then, it is visible to all users
+//! and any admin can cancel it. No change runs while time is frozen, or while the data that it
+//! would delete is being read.
 
 use std::sync::Arc;
 
@@ -19,38 +20,37 @@ use crate::state::State;
 use crate::topic::Topic;
 use crate::{clusters, erasure, findings, fleet, holds, leases, removal, retention, time};
 
-/// From this level on a floor also holds for what waited already when it was set.
+/// From this feature level, the minimum delay also applies to changes that were pending when the
+/// minimum was set.
 const FLOOR_HOLDS: Level = Level::new(4);
 
-/// What waits to be done.
+/// The operation that a pending change performs.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum DelayedAct {
-    /// A cluster goes, with its points; what only they needed is deleted.
+    /// Deletes a cluster, its backups and the bundles that only they need.
     DeleteCluster {
-        /// Which.
         cluster: ClusterId,
     },
-    /// Acts requested from then on wait less.
+    /// Shortens the delay for later changes.
     ShortenDelay {
-        /// Milliseconds.
         delay_ms: u64,
     },
-    /// Policies count by which some cluster keeps less.
+    /// Sets retention policies under which some cluster keeps fewer backups.
     SetPolicies {
-        /// In the place of all that there are.
+        /// Replaces all current policies.
         policies: Arc<Policies>,
     },
-    /// A cluster gets labels with which it keeps less.
+    /// Sets labels under which a cluster keeps fewer backups.
     SetLabels {
-        /// Which.
         cluster: ClusterId,
-        /// All that it has then.
+        /// The cluster's complete new set of labels.
         labels: Labels,
     },
 }
 
 impl DelayedAct {
-    /// Whether it changes what is kept: the only admin of a fleet may do that by waiting.
+    /// Returns whether the change affects retention. A fleet's only admin can make such a change
+    /// without approval, after the delay.
     #[must_use]
     pub const fn is_of_retention(&self) -> bool {
         matches!(self, Self::SetPolicies { .. } | Self::SetLabels { .. })
@@ -67,27 +67,28 @@ impl DelayedAct {
     }
 }
 
-/// An act that waits.
+/// A pending change.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct DelayedRow {
-    /// What.
+    /// The requested operation.
     pub what: DelayedAct,
-    /// Name of the admin who asked for it.
+    /// Name of the requesting admin.
     pub requested_by: String,
-    /// Log time of that.
+    /// Log time of the request.
     pub requested: LogTime,
-    /// Name of the other admin who approved it.
+    /// Name of the second admin who approved the change.
     pub approved_by: Option<String>,
-    /// When it is done. Before it is approved zero, or the earliest time for one of retention.
+    /// Time at which the change is executed. Before approval, this is zero, or the earliest
+    /// possible time for a retention change.
     pub due: LogTime,
 }
 
-/// How long acts wait.
+/// The delay setting for pending changes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ActDelay {
-    /// Milliseconds from the approval.
+    /// Delay in milliseconds, measured from the approval.
     pub delay_ms: u64,
-    /// Whether it can never be set below a day any more.
+    /// Whether the delay has a permanent minimum of one day.
     pub has_floor: bool,
 }
 
@@ -97,39 +98,40 @@ impl Default for ActDelay {
     }
 }
 
-/// See [`crate::Command::RequestAct`]. What waits already answers the same.
+/// See [`crate::Command::RequestAct`]. If an identical change is already pending, its ID is
+/// returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RequestAct {
-    /// What.
+    /// The requested operation.
     pub what: DelayedAct,
 }
 
-/// See [`crate::Command::DecideAct`]. Said again it answers the same.
+/// See [`crate::Command::DecideAct`]. Repeating an approval returns the same outcome.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DecideAct {
-    /// Where in the log it was requested.
+    /// The change's ID, which is the log index of its request.
     pub act: LogIndex,
-    /// Approved; else cancelled.
+    /// `true` to approve the change, `false` to cancel it.
     pub approve: bool,
 }
 
 /// See [`crate::Command::PerformAct`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PerformAct {
-    /// Where in the log it was requested.
+    /// The change's ID, which is the log index of its request.
     pub act: LogIndex,
 }
 
-/// See [`crate::Command::SetActDelay`]. A shorter one is an act that waits itself.
+/// See [`crate::Command::SetActDelay`]. Shortening the delay requires a pending change instead.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct SetActDelay {
-    /// At least what it is.
+    /// Must be at least the current delay.
     pub delay_ms: u64,
-    /// From now on never below a day; cannot be taken back.
+    /// Sets a minimum delay of one day. This cannot be undone.
     pub floor: bool,
 }
 
-/// The admin who sent it.
+/// Returns the sender's name, or a rejection if the sender is not an admin.
 pub(crate) fn admin(sender: Option<&Sender>) -> Result<&str, Refusal> {
     match sender.map(|sender| &sender.actor) {
         Some(Actor::Operator { name, role: OperatorRole::Admin }) => Ok(name),
@@ -137,7 +139,7 @@ pub(crate) fn admin(sender: Option<&Sender>) -> Result<&str, Refusal> {
     }
 }
 
-/// Makes an act known to everybody.
+/// Validates a request and creates a pending change.
 pub(crate) fn request(
     state: &mut State,
     context: &mut Context<'_>,
@@ -168,7 +170,7 @@ pub(crate) fn request(
     Ok(Outcome::ActRequested { act })
 }
 
-/// An act that was checked begins to wait, perhaps in the place of another.
+/// Creates a validated pending change and its finding. It replaces `withdrawn`, if set.
 pub(crate) fn begin(
     state: &mut State,
     context: &mut Context<'_>,
@@ -209,7 +211,7 @@ pub(crate) fn begin(
     Ok(act)
 }
 
-/// Approves or cancels an act.
+/// Approves or cancels a pending change.
 pub(crate) fn decide(
     state: &mut State,
     context: &mut Context<'_>,
@@ -236,7 +238,7 @@ pub(crate) fn decide(
     Ok(Outcome::ActDecided { approved: true, due })
 }
 
-/// Does an act that is due. Decided here again, by the log's own time.
+/// Executes a pending change, after checking again by log time that it is due.
 pub(crate) fn perform(
     state: &mut State,
     context: &mut Context<'_>,
@@ -260,7 +262,8 @@ pub(crate) fn perform(
         }
         DelayedAct::ShortenDelay { delay_ms } => {
             end(state, context, act);
-            // The floor may have come while it waited. Older programs overlook that.
+            // The minimum may have been set while the change was pending. Older releases ignore it
+            // in that case.
             let is_held = state.act_delay.has_floor && state.level >= FLOOR_HOLDS;
             let least = if is_held { ACT_DELAY_FLOOR_MS } else { 0 };
             state.act_delay.delay_ms = least.max(*delay_ms);
@@ -277,7 +280,7 @@ pub(crate) fn perform(
     Ok(Outcome::ActPerformed)
 }
 
-/// Makes acts wait longer, or never shorter than a day.
+/// Increases the delay, or sets its one-day minimum.
 pub(crate) fn set_delay(state: &mut State, command: SetActDelay) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
     let floor = command.floor || state.act_delay.has_floor;
@@ -289,14 +292,15 @@ pub(crate) fn set_delay(state: &mut State, command: SetActDelay) -> Result<Outco
     Ok(Outcome::ActDelaySet { delay_ms: command.delay_ms })
 }
 
-/// It waits no more.
+/// Removes a pending change and clears its finding.
 pub(crate) fn end(state: &mut State, context: &mut Context<'_>, act: LogIndex) {
     if let Some(row) = state.acts.remove(&act) {
         findings::end(state, context, row.what.topic(act).key());
     }
 }
 
-/// After a jump of the clocks the time that an act waited counts for nothing: it waits anew.
+/// Restarts the delay of all pending changes. After a clock jump, the time that has elapsed cannot
+/// be trusted.
 pub(crate) fn wait_anew(state: &mut State, now: LogTime) {
     let delay_ms = state.act_delay.delay_ms;
     let anew = state.acts.iter().map(|(act, row)| {
@@ -310,19 +314,21 @@ pub(crate) fn wait_anew(state: &mut State, now: LogTime) {
 }
 
 impl State {
-    /// Acts that wait, by where in the log they were requested.
+    /// Returns the pending changes, ordered by ID.
     pub fn acts(&self) -> impl Iterator<Item = (LogIndex, &DelayedRow)> {
         self.acts.iter().map(|(act, row)| (*act, row.as_ref()))
     }
 
-    /// How long acts wait.
+    /// Returns the delay setting for pending changes.
     #[must_use]
     pub const fn act_delay(&self) -> ActDelay {
         self.act_delay
     }
 
-    /// When an act is done if nothing changes; `None` while it needs an approval. One of retention needs
-    /// none from when its admin has been the only one for as long as acts wait, and waits from then.
+    /// Returns the time at which a change will be executed, or `None` while it needs approval.
+    ///
+    /// A retention change needs no approval once its requester has been the only admin for one full
+    /// delay. Its own delay starts then.
     #[must_use]
     pub fn due(&self, row: &DelayedRow, now: LogTime) -> Option<LogTime> {
         if row.approved_by.is_some() {
@@ -334,7 +340,7 @@ impl State {
         Some(row.due.max(alone.plus_millis(waits_ms)))
     }
 
-    /// Acts that the leader has to do now.
+    /// Returns the changes that the leader should execute now.
     #[must_use]
     pub fn acts_due(&self, now: LogTime) -> Vec<LogIndex> {
         if self.time_is_frozen() {

@@ -1,5 +1,6 @@
-//! The bundles that a commit drops, in a quarter of their ids' length: a repack drops up to a
-//! hundred at once, and the log entry must stay under 4 KiB.
+//! Identifies the bundles that a commit drops by 8-byte ID prefixes.
+//!
+//! A repack can drop up to a hundred bundles at once, and the log entry must stay under 4 KiB.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -7,8 +8,10 @@ use std::fmt;
 use imbl::OrdSet;
 use proto_types::BundleId;
 
-/// The first eight bytes of a bundle's id. Among the hundred and some bundles of one point two
-/// alike are as good as impossible; where somebody made them on purpose the commit is refused.
+/// The first eight bytes of a bundle ID.
+///
+/// An accidental collision among a backup's hundred or so bundles is negligible. If a prefix is
+/// ambiguous, the commit is rejected.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct BundlePrefix([u8; 8]);
 
@@ -16,25 +19,23 @@ impl BundlePrefix {
     /// Length in bytes.
     pub const LEN: usize = 8;
 
-    /// Wraps raw bytes.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 8]) -> Self {
         Self(bytes)
     }
-    /// The first bytes of this id.
+    /// Returns the prefix of a bundle ID.
     #[must_use]
     pub fn of(bundle: &BundleId) -> Self {
         let mut bytes = [0; Self::LEN];
         bytes.copy_from_slice(&bundle.as_bytes()[..Self::LEN]);
         Self(bytes)
     }
-    /// The raw bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 8] {
         &self.0
     }
 
-    /// The one bundle among these that begins so; `None` when there is none, or more than one.
+    /// Returns the bundle in `among` with this prefix, or `None` unless there is exactly one.
     pub(crate) fn resolve(self, among: &OrdSet<BundleId>) -> Option<BundleId> {
         let mut first = [0; BundleId::LEN];
         let mut last = [0xff; BundleId::LEN];
@@ -58,22 +59,23 @@ impl fmt::Debug for BundlePrefix {
     }
 }
 
-/// The bundles that the parent needs and the new point does not. Collected from their ids.
+/// The bundles that the parent requires and the new backup does not. Build it by collecting bundle
+/// IDs.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Dropped(Vec<BundlePrefix>);
 
 impl Dropped {
-    /// Wraps prefixes as they travelled.
+    /// Creates the list from decoded prefixes.
     #[must_use]
     pub fn from_prefixes(prefixes: Vec<BundlePrefix>) -> Self {
         Self(prefixes)
     }
-    /// The prefixes, in the order they came.
+    /// Returns the prefixes in their original order.
     #[must_use]
     pub fn prefixes(&self) -> &[BundlePrefix] {
         &self.0
     }
-    /// Whether these are exactly the bundles, in any order.
+    /// Returns whether the prefixes match exactly `bundles`, in any order.
     pub(crate) fn are(&self, bundles: &[BundleId]) -> bool {
         let these: BTreeSet<BundlePrefix> = self.0.iter().copied().collect();
         self.0.len() == bundles.len() && these == bundles.iter().map(BundlePrefix::of).collect()

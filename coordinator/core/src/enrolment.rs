@@ -1,6 +1,9 @@
-//! Who has certificates of the fleet: agents and operators that enrolled with a token, and every
-//! party that renewed or was revoked. Certificates of a party have a generation; each enrolment
-//! begins one, a revocation ends all, and what is older than the least that counts is void.
+//! Enrollment tokens and the certificate state of each principal.
+//!
+//! Tracks agents and users that enrolled with a token, and every principal whose certificate was
+//! renewed or revoked. Each certificate has a generation, and each enrollment starts a new one.
+//! Certificates below a principal's minimum generation are revoked. A revocation raises the minimum
+//! above all issued generations.
 
 mod rules;
 
@@ -15,193 +18,190 @@ use crate::state::State;
 
 pub(crate) use rules::{adopt, create, decide, forget, redeem, renew, revoke};
 
-/// A party, as certificates name it; operators of one name are one party, whatever their role.
+/// A principal, as identified by its certificates. Users with the same name are one principal,
+/// regardless of role.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub enum PartyId {
-    /// A member of the fleet.
+    /// A coordinator.
     Coordinator(NodeId),
     /// The agents of a cluster.
     Agent(ClusterId),
-    /// A person or a program of theirs.
+    /// A user.
     Operator(String),
 }
 
-/// What is known of a party's certificates.
+/// The certificate state of a principal.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct PartyRow {
-    /// Certificates of a smaller generation are void.
+    /// The minimum valid generation. Certificates of earlier generations are revoked.
     pub least: u32,
-    /// The largest generation ever given out; where it is smaller than `least`, the party was revoked.
+    /// The highest generation ever issued. If it is below `least`, the principal is revoked.
     pub issued: u32,
-    /// Log time when the last certificate was recorded.
+    /// Log time at which the last certificate was recorded.
     pub since: LogTime,
-    /// When that one ends; zero where none was recorded.
+    /// Expiry time of that certificate, or zero if none is recorded.
     pub ends: LogTime,
-    /// The role that the party enrolled with, of an operator.
+    /// For a user, the role granted at enrollment.
     pub role: Option<OperatorRole>,
-    /// How it enrolled, for a repeat.
+    /// The last enrollment, used to answer a retry.
     pub enrolled: Option<Enrolled>,
 }
 
 impl PartyRow {
-    /// Whether nothing that the party has counts.
+    /// Returns whether all of the principal's certificates are revoked.
     #[must_use]
     pub const fn is_revoked(&self) -> bool {
         self.issued < self.least
     }
 }
 
-/// See [`PartyRow`].
+/// The token and key of an enrollment, kept to make retries idempotent. See [`PartyRow`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Enrolled {
     /// SHA-256 of the token's secret.
     pub token: [u8; 32],
     /// SHA-256 of the public key that was certified.
     pub key: [u8; 32],
-    /// Until when the same is answered again.
+    /// Time until which a retry returns the same outcome.
     pub until: LogTime,
 }
 
-/// What a token lets its holder become.
+/// The identity that an enrollment token grants.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum EnrolGrant {
     /// The agent of one cluster.
     Cluster {
-        /// The cluster's id: drawn by the proposer for a new one.
+        /// The cluster ID. For a new cluster, the proposer generates it.
         cluster: ClusterId,
-        /// Its name.
         name: String,
-        /// Its labels, of a new one.
+        /// The labels for a new cluster.
         labels: BTreeMap<String, String>,
-        /// It is registered already, and what it has becomes void when the token is used.
+        /// Whether the cluster is already registered. If so, redeeming the token revokes its
+        /// existing certificates.
         again: bool,
     },
-    /// An operator.
+    /// A user.
     Operator {
-        /// The name.
         name: String,
-        /// What it may do.
         role: OperatorRole,
-        /// The name is enrolled already, and what it has becomes void when the token is used.
+        /// Whether the user is already enrolled. If so, redeeming the token revokes the existing
+        /// certificates.
         again: bool,
     },
-    /// Agents of new clusters, each of which says its name and waits for approval.
+    /// Agents of new clusters. Each agent supplies its cluster name and needs approval.
     Clusters {
-        /// Their labels.
+        /// The labels for the new clusters.
         labels: BTreeMap<String, String>,
     },
 }
 
-/// A token by which agents or an operator enrol; known by the SHA-256 of its secret.
+/// An enrollment token for agents or a user, identified by the SHA-256 hash of its secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct EnrolToken {
-    /// What for.
     pub grant: EnrolGrant,
-    /// How often it can still be used.
+    /// Number of remaining uses.
     pub left: u32,
-    /// Log time from which on it is refused.
+    /// Log time at which the token expires.
     pub expires: LogTime,
 }
 
-/// An agent that waits for approval.
+/// An agent enrollment that is waiting for approval.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PendingEnrolment {
-    /// The name that it gave its cluster.
+    /// The cluster name that the agent supplied.
     pub name: String,
-    /// The labels of its token.
+    /// The labels from the token.
     pub labels: BTreeMap<String, String>,
-    /// The key that signs everything it will send.
+    /// The agent's public signing key.
     pub signing_key: SigningPublicKey,
-    /// UID of its `kube-system` namespace, where it is Kubernetes.
+    /// UID of the `kube-system` namespace, for a Kubernetes cluster.
     pub kube_system_uid: Option<String>,
-    /// How it came, and until when it is kept.
+    /// The token and key of the request, and its expiry time.
     pub enrolled: Enrolled,
-    /// Log time when it came.
+    /// Log time of the request.
     pub since: LogTime,
-    /// Whether it was rejected: kept, so that it does not come back by the same token.
+    /// Whether the request was rejected. The row is kept so that the agent cannot retry with the
+    /// same token.
     pub rejected: bool,
 }
 
-/// See [`crate::Command::CreateEnrolToken`]. The same one again answers the same, until it is used.
+/// See [`crate::Command::CreateEnrolToken`]. Idempotent until the token is used.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct CreateEnrolToken {
-    /// SHA-256 of the token's secret, which the coordinators never keep.
+    /// SHA-256 hash of the token's secret. Coordinators never store the secret.
     pub token: [u8; 32],
-    /// What for.
     pub grant: EnrolGrant,
-    /// How often it can be used: once, where it names one party.
+    /// Number of allowed uses. Must be 1 if the grant names a single principal.
     pub count: u32,
-    /// Milliseconds until it is refused.
+    /// Milliseconds until the token expires.
     pub ttl_ms: u64,
 }
 
-/// See [`crate::Command::RedeemEnrolToken`]. The same token and key again answer the same.
+/// See [`crate::Command::RedeemEnrolToken`]. Idempotent for the same token and key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RedeemEnrolToken {
     /// SHA-256 of the token's secret.
     pub token: [u8; 32],
-    /// SHA-256 of the public key to be certified, proved to be the sender's.
+    /// SHA-256 hash of the public key to certify. The sender has proved possession of the key.
     pub key: [u8; 32],
-    /// The cluster's name, where the token does not say it; else empty.
+    /// The cluster name if the token does not specify one, otherwise empty.
     pub name: String,
-    /// An id for a cluster that waits, drawn by the proposer.
+    /// The ID for a cluster that needs approval, generated by the proposer.
     pub candidate: ClusterId,
-    /// The key that signs everything an agent sends; of an operator zero.
+    /// The agent's public signing key, or zero for a user.
     pub signing_key: SigningPublicKey,
-    /// UID of the `kube-system` namespace, where the cluster is Kubernetes.
+    /// UID of the `kube-system` namespace, for a Kubernetes cluster.
     pub kube_system_uid: Option<String>,
-    /// When the certificate will end.
+    /// Expiry time of the new certificate.
     pub ends: LogTime,
 }
 
 /// See [`crate::Command::RecordCertificate`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RecordCertificate {
-    /// Whose.
+    /// The certificate's owner.
     pub party: PartyId,
-    /// The generation of the certificate that it renews.
+    /// The generation of the certificate being renewed.
     pub generation: u32,
-    /// When the new one will end.
+    /// Expiry time of the new certificate.
     pub ends: LogTime,
 }
 
-/// See [`crate::Command::RevokeParty`]. Of a revoked one it answers the same.
+/// See [`crate::Command::RevokeParty`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RevokeParty {
-    /// Whose.
+    /// The principal to revoke.
     pub party: PartyId,
 }
 
 /// See [`crate::Command::DecideEnrolment`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct DecideEnrolment {
-    /// The id under which the agent waits.
+    /// The cluster ID of the pending enrollment.
     pub cluster: ClusterId,
-    /// Whether it becomes a cluster of the fleet.
+    /// `true` to register the cluster, `false` to reject it.
     pub approve: bool,
 }
 
-/// What came of a token and a key before.
+/// The status of an earlier enrollment request.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Enrolment {
-    /// The party is to be certified.
+    /// The principal is enrolled and can be issued a certificate.
     Done {
-        /// Who.
         party: PartyId,
         /// The generation of its certificates.
         generation: u32,
     },
-    /// The agent waits for approval.
+    /// The agent is waiting for approval.
     Waits {
-        /// The cluster that it will be.
+        /// The cluster's ID once it is approved.
         cluster: ClusterId,
     },
-    /// It was rejected, or revoked since.
+    /// The request was rejected, or the principal has since been revoked.
     Refused,
 }
 
-/// Whose certificates count for nothing, as of one moment: cheap to clone, and to compare with the
-/// moment before.
+/// A snapshot of the certificate revocation state, which is cheap to clone and to compare.
 #[derive(Debug, Clone, Default)]
 pub struct Revocations {
     parties: OrdMap<PartyId, Arc<PartyRow>>,
@@ -209,13 +209,14 @@ pub struct Revocations {
 }
 
 impl Revocations {
-    /// Whether a certificate is void as [`State::is_void`] says, or of an authority that was ended.
+    /// Returns whether a certificate is revoked according to [`State::is_void`], or was issued by a
+    /// CA that is no longer trusted.
     #[must_use]
     pub fn is_void(&self, party: &PartyId, generation: u32, authority: u32) -> bool {
         is_void(&self.parties, party, generation) || authority < self.least_authority
     }
 
-    /// Whether nothing was certified or revoked between the two.
+    /// Returns `true` only if no certificate was recorded or revoked between the two snapshots.
     #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         self.parties.ptr_eq(&other.parties) && self.least_authority == other.least_authority
@@ -227,47 +228,48 @@ fn is_void(parties: &OrdMap<PartyId, Arc<PartyRow>>, party: &PartyId, generation
 }
 
 impl State {
-    /// All enrolment tokens that are kept, by the SHA-256 of their secret: open, used and over.
+    /// Returns all stored enrollment tokens by the SHA-256 hash of their secret, including used and
+    /// expired ones.
     pub fn enrol_tokens(&self) -> impl Iterator<Item = (&[u8; 32], &EnrolToken)> {
         self.enrol_tokens.iter().map(|(hash, token)| (hash, token.as_ref()))
     }
 
-    /// An enrolment token.
+    /// Returns the enrollment token with this hash.
     #[must_use]
     pub fn enrol_token(&self, hash: &[u8; 32]) -> Option<&EnrolToken> {
         self.enrol_tokens.get(hash).map(AsRef::as_ref)
     }
 
-    /// All parties of which certificates were recorded or revoked.
+    /// Returns all principals whose certificates were recorded or revoked.
     pub fn parties(&self) -> impl Iterator<Item = (&PartyId, &PartyRow)> {
         self.parties.iter().map(|(party, row)| (party, row.as_ref()))
     }
 
-    /// What is known of a party's certificates.
+    /// Returns a principal's certificate state.
     #[must_use]
     pub fn party(&self, party: &PartyId) -> Option<&PartyRow> {
         self.parties.get(party).map(AsRef::as_ref)
     }
 
-    /// Whether a certificate of this party and generation counts for nothing. (A coordinator is
-    /// removed, which is another matter.)
+    /// Returns whether a certificate of this principal and generation is revoked. This does not
+    /// cover the removal of a coordinator.
     #[must_use]
     pub fn is_void(&self, party: &PartyId, generation: u32) -> bool {
         is_void(&self.parties, party, generation)
     }
 
-    /// What decides that, apart from all else in the state.
+    /// Returns a snapshot of the revocation state.
     #[must_use]
     pub fn revocations(&self) -> Revocations {
         Revocations { parties: self.parties.clone(), least_authority: self.least_authority() }
     }
 
-    /// Agents that wait for approval, or were rejected.
+    /// Returns the pending and rejected agent enrollments.
     pub fn waiting(&self) -> impl Iterator<Item = (&ClusterId, &PendingEnrolment)> {
         self.waiting.iter().map(|(cluster, waiting)| (cluster, waiting.as_ref()))
     }
 
-    /// What came of this token and key before, if they came.
+    /// Returns the status of an earlier request with this token and key, if there was one.
     #[must_use]
     pub fn enrolment(&self, token: &[u8; 32], key: &[u8; 32], now: LogTime) -> Option<Enrolment> {
         let same = |enrolled: &Enrolled| {

@@ -1,6 +1,8 @@
-//! What became of the keys of a cluster that was deleted: which coordinators had them, and which of
-//! those have said that nothing of them is left on their disks, in files or in the log. Stays when the
-//! cluster is gone, so that an operator can show it.
+//! Tracks the erasure of a deleted cluster's keys.
+//!
+//! Each record lists the coordinators that stored the keys, and which of them have confirmed that
+//! no copy remains in their files or Raft log. The record outlives the cluster, so that a user can
+//! demonstrate the erasure.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,42 +17,44 @@ use crate::refusal::Refusal;
 use crate::rows::NodeState;
 use crate::state::State;
 
-/// Fleets below it delete clusters without an account of their keys.
+/// The feature level from which deleting a cluster creates an erasure record.
 const ACCOUNTED: Level = Level::new(3);
 
-/// See [`crate::KeysCommand::AcknowledgeErasure`]. Said again it answers the same.
+/// See [`crate::KeysCommand::AcknowledgeErasure`]. Idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AcknowledgeErasure {
-    /// The act that deleted the cluster.
+    /// ID of the pending change that deleted the cluster.
     pub act: LogIndex,
-    /// The coordinator that has nothing left.
+    /// The coordinator that has erased its copies.
     pub node: NodeId,
 }
 
-/// The keys of a deleted cluster.
+/// The erasure record for a deleted cluster's keys.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Erasure {
-    /// Whose they were.
     pub cluster: ClusterId,
-    /// What people called it.
+    /// The cluster's name.
     pub name: String,
-    /// When it was registered: nothing of before can hold its keys.
+    /// The cluster's registration time. No older data can contain its keys.
     pub registered: LogTime,
-    /// The admin who asked for it.
+    /// The admin who requested the deletion.
     pub requested_by: String,
-    /// The admin who approved it.
+    /// The admin who approved the deletion.
     pub approved_by: String,
-    /// When the cluster was deleted.
+    /// Time at which the cluster was deleted.
     pub erased: LogTime,
-    /// The log entry that did it: no key of the cluster is in any entry after it.
+    /// Log index of the deletion. No later entry contains any of the cluster's keys.
     pub index: LogIndex,
-    /// The coordinators of then, and when each said that nothing is left on it.
+    /// The coordinators at the time of the deletion, with the time at which each confirmed the
+    /// erasure.
     pub nodes: BTreeMap<NodeId, Option<LogTime>>,
-    /// Its key bundles and wraps that were in a bucket, with the generation of each object.
+    /// The bucket objects that contained the cluster's key bundles and wrapped keys, with their
+    /// generations.
     pub objects: Vec<(LogIndex, BundleId)>,
 }
 
-/// Begins the account of a cluster that is deleted by this entry, before it is gone.
+/// Creates the erasure record for a cluster. Must be called before the cluster is removed from the
+/// state.
 pub(crate) fn begin(
     state: &mut State,
     context: &Context<'_>,
@@ -85,7 +89,8 @@ pub(crate) fn begin(
         objects,
     };
     if state.erasures.len() >= ERASURES_MAX {
-        // The oldest account that is complete, else the oldest: the audit log has them all.
+        // Evict the oldest completed record, or else the oldest one. The audit log still has all
+        // erasures.
         let done = state.erasures.iter().find(|(_, row)| row.nodes.values().all(Option::is_some));
         let oldest = done.or_else(|| state.erasures.iter().next()).map(|(act, _)| *act);
         oldest.and_then(|act| state.erasures.remove(&act));
@@ -93,7 +98,7 @@ pub(crate) fn begin(
     state.erasures.insert(act, Arc::new(erasure));
 }
 
-/// A coordinator has nothing left.
+/// Records that a coordinator has erased its copies of the keys.
 pub(crate) fn acknowledge(
     state: &mut State,
     context: &Context<'_>,
@@ -114,25 +119,25 @@ pub(crate) fn acknowledge(
 }
 
 impl State {
-    /// Keys of deleted clusters, by the number of the act that did it.
+    /// Returns the erasure records, by the ID of the change that deleted the cluster.
     pub fn erasures(&self) -> impl Iterator<Item = (LogIndex, &Erasure)> {
         self.erasures.iter().map(|(act, row)| (*act, row.as_ref()))
     }
 
-    /// Erasures that a coordinator has not acknowledged.
+    /// Returns the erasures that a coordinator has not acknowledged.
     pub fn erasures_owed(&self, node: NodeId) -> impl Iterator<Item = (LogIndex, &Erasure)> {
         self.erasures().filter(move |(_, row)| row.nodes.get(&node) == Some(&None))
     }
 
-    /// Whether an object of the bucket is still there, or on its way out.
+    /// Returns whether a bucket object still exists, including one that is waiting to be deleted.
     #[must_use]
     pub fn has_object(&self, generation: LogIndex, bundle: &BundleId) -> bool {
         self.objects.contains_key(&(generation, *bundle))
             || self.bundles.get(bundle).is_some_and(|row| row.object == Some(generation))
     }
 
-    /// Coordinators that have not said that the keys are gone, those left out that were removed
-    /// from the fleet meanwhile: from them nothing is to be heard.
+    /// Returns the coordinators that have not acknowledged the erasure. Removed coordinators are
+    /// excluded, because they cannot respond.
     pub fn silent_on<'a>(&'a self, erasure: &'a Erasure) -> impl Iterator<Item = NodeId> + 'a {
         let silent = erasure.nodes.iter().filter(|(_, said)| said.is_none());
         silent.map(|(node, _)| *node).filter(|node| !self.was_removed(*node))

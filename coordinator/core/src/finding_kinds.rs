@@ -1,5 +1,8 @@
-//! What coordinators tell people, and what helps. What `apply` raises becomes part of the replicated state, and
-//! coordinators of several versions have to write the same: its severity stays, and its words stand beside the rule.
+//! The kinds of findings that coordinators raise, with their severities and suggested fixes.
+//!
+//! Findings raised by `apply` become part of the replicated state, so all releases must write the
+//! same bytes. Their severity must not change, and their stored text is defined next to the rule
+//! that raises them.
 
 proto_types::finding_kinds! {
     /// Some backup data is missing from every coordinator. The backups that the finding lists

@@ -1,4 +1,4 @@
-//! Findings: what a person should know, raised and cleared by commands, listed by `status`.
+//! Command handlers that raise and clear findings, the problems and notices that `status` lists.
 
 use std::sync::Arc;
 
@@ -69,7 +69,8 @@ fn held_after(state: &State, command: &RaiseFinding) -> Vec<Sequence> {
     held
 }
 
-/// Notes what a rule of `apply` has to tell by itself. Programs of all versions write the same words.
+/// Raises a finding from within a command handler. The text is replicated state, so it must be
+/// identical in all releases.
 pub(crate) fn note(state: &mut State, context: &mut Context<'_>, command: RaiseFinding) {
     let finding = Finding {
         severity: command.severity,
@@ -83,7 +84,7 @@ pub(crate) fn note(state: &mut State, context: &mut Context<'_>, command: RaiseF
     state.findings.insert(command.key, Arc::new(finding));
 }
 
-/// Takes away what stands, if it does.
+/// Removes a finding and returns whether it was open.
 pub(crate) fn end(state: &mut State, context: &mut Context<'_>, key: &FindingKey) -> bool {
     let existed = state.findings.remove(key).is_some();
     if existed {
@@ -119,7 +120,8 @@ fn check_key(key: &FindingKey) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Lower-case letters, digits and hyphens, which are safe as metric labels and in URLs.
+/// Returns whether `text` is within the length limit and has only lowercase letters, digits and
+/// hyphens, which are safe in metric labels and URLs.
 pub(crate) fn is_word(text: &str, bytes_max: usize) -> bool {
     (1..=bytes_max).contains(&text.len())
         && text.bytes().all(|b| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-')

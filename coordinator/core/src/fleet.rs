@@ -1,4 +1,4 @@
-//! Creating the fleet: the first command of every log. What other commands need of it.
+//! Fleet initialization, the first command of every log, and the check that it has happened.
 
 use std::sync::Arc;
 
@@ -41,7 +41,7 @@ pub(crate) fn init(
     Ok(Outcome::FleetReady { fleet: command.fleet })
 }
 
-/// The fleet, or a refusal.
+/// Returns the fleet, or a rejection if it is not initialized.
 pub(crate) fn require(state: &State) -> Result<&Fleet, Refusal> {
     state.fleet().ok_or(Refusal::FleetMissing)
 }

@@ -1,5 +1,6 @@
-//! Which nodes have which bundle. Nodes report what they found; what is on less than a majority is
-//! owed a repair, and cannot be part of a new point (B1).
+//! Tracks which nodes store each bundle, based on the nodes' own reports.
+//!
+//! A bundle on less than a quorum needs repair and cannot be part of a new backup (B1).
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,7 +17,7 @@ use crate::rows::{BundleHome, BundleRow};
 use crate::state::State;
 use crate::voters::Voters;
 
-/// Refuses a bundle that is not on a majority of the voters (B1).
+/// Rejects a bundle that is not on a quorum of the voters (B1).
 pub(crate) fn require_durable(
     bundle: BundleId,
     holders: &BTreeSet<NodeId>,
@@ -62,12 +63,13 @@ pub(crate) fn record(
             false
         }
     };
-    // Before the last change of the bundles' home it may have had what it has deleted since.
+    // Ignore copies reported before the last storage location change, because the node may have
+    // deleted them since.
     let is_current = command.home == home.changed;
     for bundle in command.present.iter().filter(|_| is_current) {
         record(bundle, &|row| {
             let is_new = !released(row) && row.holders.insert(command.node);
-            // From here on those named are who has it.
+            // Once a quorum has reported the bundle, the holder list is authoritative.
             row.in_log &= !voters.have_majority(&row.holders);
             is_new
         });

@@ -1,5 +1,7 @@
-//! Holds: marks that nobody can delete a recovery point before a date. One may be made longer and
-//! never shorter, by whomever: it ends by log time, and not while time is frozen.
+//! Holds, which protect a backup from deletion until a date.
+//!
+//! A hold can be extended, but no user can shorten it. It expires by log time, and not while time
+//! is frozen.
 
 use proto_types::{ClusterId, LogTime, Sequence};
 
@@ -12,37 +14,40 @@ use crate::retention::RETENTION_LEVEL;
 use crate::state::State;
 use crate::{clusters, leases};
 
-/// See [`crate::Command::HoldPoint`]. The same one again, or a shorter one, answers with what stands.
+/// See [`crate::Command::HoldPoint`]. If an equal or longer hold exists, its expiry time is
+/// returned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct HoldPoint {
-    /// Whose.
     pub cluster: ClusterId,
-    /// Its number.
+    /// The backup's sequence number.
     pub sequence: Sequence,
-    /// Log time before which nobody deletes it: at most ten years ahead.
+    /// Log time until which the backup is protected. At most ten years ahead.
     pub until: LogTime,
 }
 
-/// A hold that stands, or stood.
+/// An active or expired hold.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Hold {
-    /// Log time at which it ends.
+    /// Log time at which the hold expires.
     pub until: LogTime,
-    /// Name of the operator who made it, or made it longer; empty: the cluster's agent.
+    /// Name of the user who created or last extended the hold. Empty if the cluster's agent did.
     pub by: String,
-    /// Log time of that.
+    /// Log time at which the hold was created or last extended.
     pub since: LogTime,
 }
 
 impl Hold {
-    /// Whether it keeps its point from a policy, where its cluster was last heard of then. An agent renews
-    /// its hold while a loss lasts; that it has fallen silent is no sign that the loss is over.
+    /// Returns whether this is an agent's hold that was still active at `last_heard`, and so still
+    /// prevents pruning.
+    ///
+    /// An agent renews its hold while a data loss persists. A silent agent does not mean that the
+    /// loss is resolved.
     pub(crate) fn outlasts(&self, last_heard: LogTime) -> bool {
         self.by.is_empty() && self.until > last_heard
     }
 }
 
-/// Holds a point, or holds it longer.
+/// Creates or extends a hold.
 pub(crate) fn hold(
     state: &mut State,
     context: &Context<'_>,
@@ -84,8 +89,8 @@ pub(crate) fn hold(
     Ok(Outcome::PointHeld { until })
 }
 
-/// Refuses while a hold of the cluster stands: what a deletion or an erasure asks, when it is
-/// requested and once more when it is done.
+/// Rejects the operation while any backup of the cluster is held. A deletion is checked when it is
+/// requested and again when it is executed.
 pub(crate) fn require_none(
     state: &State,
     cluster: &ClusterId,
@@ -94,7 +99,7 @@ pub(crate) fn require_none(
     if state.has_holds(cluster, now) { Err(Refusal::HoldStands) } else { Ok(()) }
 }
 
-/// A cluster is gone, and with it the holds that were over.
+/// Removes the expired holds of a deleted cluster.
 pub(crate) fn forget(state: &mut State, cluster: &ClusterId) {
     let all: Vec<_> = state.holds_of(cluster).map(|(sequence, _)| (*cluster, sequence)).collect();
     for key in all {
@@ -103,7 +108,7 @@ pub(crate) fn forget(state: &mut State, cluster: &ClusterId) {
 }
 
 impl State {
-    /// Holds of a cluster's points, oldest point first; those that are over may be among them.
+    /// Returns a cluster's holds, oldest backup first. May include expired holds.
     pub fn holds_of(&self, cluster: &ClusterId) -> impl Iterator<Item = (Sequence, &Hold)> {
         let (first, last) = (Sequence::new(0), Sequence::new(u64::MAX));
         self.holds
@@ -116,7 +121,7 @@ impl State {
         self.held_until(cluster, now).is_some() || self.finding_holds(cluster).next().is_some()
     }
 
-    /// When the last hold of a cluster that stands now ends; none stands: `None`.
+    /// Returns the latest expiry time among a cluster's active holds, or `None` if there are none.
     #[must_use]
     pub fn held_until(&self, cluster: &ClusterId, now: LogTime) -> Option<LogTime> {
         self.holds_of(cluster).map(|(_, hold)| hold.until).filter(|until| *until > now).max()

@@ -1,6 +1,7 @@
-//! One-time tokens by which a coordinator joins. The state knows a token by the SHA-256 of its
-//! secret; redeeming one gives out a node id, once, to the key that came with it. A token that is
-//! over, used, or never was gets one and the same refusal.
+//! One-time tokens with which a coordinator joins the fleet.
+//!
+//! The state stores only the SHA-256 hash of a token's secret. Redeeming a token assigns one node
+//! ID, bound to the presented key. Expired, used and unknown tokens all get the same error.
 
 use std::sync::Arc;
 
@@ -15,7 +16,7 @@ use crate::rows::{JoinToken, NodeState, Redeemed};
 use crate::state::State;
 use crate::{fleet, leases, members};
 
-/// Makes a token known. The same one again answers the same; those that are over are forgotten.
+/// Creates a join token and removes expired ones. Idempotent.
 pub(crate) fn create(
     state: &mut State,
     context: &mut Context<'_>,
@@ -59,8 +60,8 @@ pub(crate) fn create(
     Ok(Outcome::JoinTokenCreated { expires })
 }
 
-/// Admits the node that a token is for, with an id that nobody ever had. Asked again with the same
-/// key, as when the answer was lost, it answers the same.
+/// Admits the token's node with an ID that was never used before. A retry with the same key returns
+/// the same outcome, in case the response was lost.
 pub(crate) fn redeem(
     state: &mut State,
     context: &mut Context<'_>,
@@ -71,7 +72,7 @@ pub(crate) fn redeem(
     let token =
         token.filter(|token| token.expires > context.now).ok_or(Refusal::JoinTokenRefused)?;
     if let Some(redeemed) = &token.redeemed {
-        // Who has the token and not the key comes too late; so does a node that was removed since.
+        // Reject a used token with a different key, and a node that has since been removed.
         let same = redeemed.key == command.key && !state.was_removed(redeemed.node);
         return if same {
             Ok(Outcome::NodeAdded { node: redeemed.node })
@@ -87,7 +88,8 @@ pub(crate) fn redeem(
     Ok(Outcome::NodeAdded { node })
 }
 
-/// No two nodes of one name; and no id twice, so a node that lost what it had is removed first.
+/// Checks that no member has this name. Node IDs are never reused, so a node that lost its data
+/// must be removed before it rejoins.
 fn require_free(state: &State, name: &str) -> Result<(), Refusal> {
     let taken: Option<NodeId> = state
         .nodes
@@ -101,7 +103,8 @@ fn require_free(state: &State, name: &str) -> Result<(), Refusal> {
 }
 
 impl State {
-    /// All join tokens that are kept, by the SHA-256 of their secret: open, used and over.
+    /// Returns all stored join tokens by the SHA-256 hash of their secret, including used and
+    /// expired ones.
     pub fn join_tokens(&self) -> impl Iterator<Item = (&[u8; 32], &JoinToken)> {
         self.join_tokens.iter().map(|(hash, token)| (hash, token.as_ref()))
     }

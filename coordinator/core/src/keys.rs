@@ -1,6 +1,7 @@
-//! What the state knows of keys without holding one: the recovery keys that came before the fleet's
-//! and who renewed what was sealed to them, the lineages that clusters began after a loss, which
-//! keys an operator wants changed, and which holders showed their share.
+//! Key management commands and metadata. The state holds no usable secret keys.
+//!
+//! Tracks recovery key rotations, the lineages that clusters start after losing their keys,
+//! requested cluster and data key rotations, and share attestations.
 
 mod lineage;
 mod rotation;
@@ -25,45 +26,47 @@ use crate::{clusters, erasure, fleet, succession};
 pub(crate) use lineage::{proofs, set_unapproved_key, unapproved_proofs};
 pub(crate) use rotation::number_of;
 
-/// A share that was not shown for so long counts as lost: 180 days.
+/// Time after which a share that has not been attested counts as lost: 180 days.
 pub const ATTEST_MS: u64 = 180 * 24 * 60 * 60 * 1000;
 
-/// Successions of the recovery key that a fleet keeps: more than one a year for ever.
+/// Maximum number of former recovery keys, which is ample for yearly rotation.
 const FORMER_MAX: usize = 256;
-/// Shares whose holders are remembered: those of several sets.
+/// Maximum number of stored share attestations, enough for several share sets.
 const ATTESTS_MAX: usize = 1024;
-/// Most shares of a set.
+/// Maximum number of shares in a set.
 const SHARES_MAX: u8 = 64;
 
-/// About keys. Each is a command of its own; together they are one in the log.
+/// A key management command. All variants share one command tag in the log.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum KeysCommand {
-    /// Lets another recovery key follow the fleet's. Agents and coordinators renew what is sealed to
-    /// the one before; both open what they opened, until that is done.
+    /// Starts a recovery key rotation. Agents and coordinators then re-encrypt everything that the
+    /// previous key protects. Until they finish, each key decrypts the data that was encrypted with
+    /// it.
     RotateRecovery(RotateRecovery),
-    /// Puts wraps sealed to the fleet's recovery key in the place of older ones of the same key bundle.
+    /// Replaces a key bundle's wrapped keys with ones that are encrypted with the current recovery
+    /// key.
     ReplaceWraps(Box<ReplaceWraps>),
-    /// The rotation is over: nothing is sealed to a former key. Proposed by the leader.
+    /// Completes the rotation once nothing is encrypted with a former key. Proposed by the leader.
     FinishRotation,
-    /// A cluster's agent lost keys and begins anew.
+    /// Starts a new key lineage after a cluster's agent has lost its keys.
     BeginLineage(BeginLineage),
-    /// An operator says that a new signing key is the cluster's.
+    /// Approves a cluster's new signing key.
     ApproveLineage(ApproveLineage),
-    /// An operator wants a cluster's KEK or data key changed.
+    /// Requests a rotation of a cluster's cluster key or data key.
     OrderKeys(OrderKeys),
-    /// An agent says that it did.
+    /// Records that an agent has performed the requested rotations.
     RecordKeys(RecordKeys),
-    /// A holder showed a share.
+    /// Records that a share holder still has a share.
     AttestShare(AttestShare),
-    /// A coordinator has nothing left of a deleted cluster's keys.
+    /// Records that a coordinator has erased a deleted cluster's keys.
     AcknowledgeErasure(AcknowledgeErasure),
-    /// Lets another certificate authority follow the fleet's; both count until the one before is ended.
+    /// Starts a CA rotation. Both CAs are trusted until the previous one is ended.
     SucceedAuthority(Box<SucceedAuthority>),
-    /// A party showed a certificate of the newest authority.
+    /// Records that a principal presented a certificate from the newest CA.
     ShowAuthority(PartyId),
-    /// Ends the authority before the newest one.
+    /// Stops trusting the previous CA.
     EndAuthority {
-        /// Although agents or operators have nothing else yet.
+        /// Whether to proceed even if some agents or users have no certificate from the new CA.
         force: bool,
     },
 }
@@ -88,7 +91,7 @@ impl KeysCommand {
         }
     }
 
-    /// Whether programs of level 2 do not know it.
+    /// Returns whether the command requires feature level 3.
     #[must_use]
     pub const fn is_of_level_3(&self) -> bool {
         matches!(
@@ -101,145 +104,143 @@ impl KeysCommand {
     }
 }
 
-/// See [`KeysCommand::RotateRecovery`]. The same one again answers the same.
+/// See [`KeysCommand::RotateRecovery`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RotateRecovery {
-    /// The key that follows.
+    /// The new recovery key.
     pub successor: RecoveryPublicKey,
-    /// Over the [`proto_types::RecoverySuccession`], by the fleet's recovery key.
+    /// The current recovery key's signature over the [`proto_types::RecoverySuccession`].
     pub signature: [u8; 64],
-    /// The root authority's key, sealed to the successor; empty in a fleet without one.
+    /// The root CA's private key, encrypted with the new recovery key. Empty if the fleet has no
+    /// CA.
     pub sealed_root_key: Vec<u8>,
 }
 
-/// See [`KeysCommand::ReplaceWraps`]. Once done it answers the same.
+/// See [`KeysCommand::ReplaceWraps`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReplaceWraps {
-    /// Whose.
     pub cluster: ClusterId,
-    /// What they open.
+    /// The key bundle that the wrapped keys decrypt.
     pub key_bundle: BundleId,
-    /// The upload that brought the new file.
+    /// The lease under which the new file was uploaded.
     pub lease: LeaseId,
-    /// The new file, as in a commit.
+    /// The new wrapped keys file, described as in a commit.
     pub wraps: AddedBundle,
 }
 
-/// See [`KeysCommand::BeginLineage`]. The same one again answers the same.
+/// See [`KeysCommand::BeginLineage`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BeginLineage {
     /// The agent's cluster.
     pub cluster: ClusterId,
     /// The agent's epoch.
     pub epoch: Epoch,
-    /// The cluster's lineage and one.
+    /// The new lineage, which must be the cluster's current lineage plus one.
     pub lineage: u32,
-    /// The key that signs from here on.
+    /// The signing key for the new lineage.
     pub signing_key: SigningPublicKey,
-    /// Over the [`proto_types::LineageStatement`], by that key.
+    /// That key's signature over the [`proto_types::LineageStatement`].
     pub signature: [u8; 64],
 }
 
-/// See [`KeysCommand::ApproveLineage`]. Once done it answers the same.
+/// See [`KeysCommand::ApproveLineage`]. Idempotent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ApproveLineage {
-    /// Which cluster.
     pub cluster: ClusterId,
-    /// The key that was compared.
+    /// The signing key whose fingerprint the user compared.
     pub signing_key: SigningPublicKey,
 }
 
 /// See [`KeysCommand::OrderKeys`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct OrderKeys {
-    /// Which cluster.
     pub cluster: ClusterId,
-    /// Its KEK.
+    /// Whether to rotate the cluster key.
     pub kek: bool,
-    /// The key that new data is sealed under.
+    /// Whether to rotate the data key, which encrypts new data.
     pub dek: bool,
 }
 
-/// See [`KeysCommand::RecordKeys`]. Numbers only grow.
+/// See [`KeysCommand::RecordKeys`]. The recorded numbers never decrease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecordKeys {
     /// The agent's cluster.
     pub cluster: ClusterId,
     /// The agent's epoch.
     pub epoch: Epoch,
-    /// The order for the KEK that was fulfilled last.
+    /// Number of the last completed cluster key rotation request.
     pub kek: u64,
-    /// The order for the data key that was fulfilled last.
+    /// Number of the last completed data key rotation request.
     pub dek: u64,
 }
 
-/// See [`KeysCommand::AttestShare`]. The share itself never comes here.
+/// See [`KeysCommand::AttestShare`]. The share itself is never sent to the coordinators.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct AttestShare {
-    /// Which set.
+    /// The share set's ID.
     pub set: [u8; 5],
-    /// Fingerprint of the recovery key that the set is of.
+    /// Fingerprint of the recovery key that the set reconstructs.
     pub key: KeyFingerprint,
-    /// The share's number, from 1.
+    /// The share's number, starting at 1.
     pub index: u8,
-    /// How many rebuild the key.
+    /// Number of shares needed to reconstruct the key.
     pub threshold: u8,
-    /// How many there are.
+    /// Number of shares in the set.
     pub total: u8,
 }
 
-/// A recovery key that another one followed.
+/// A recovery key that was replaced by a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FormerKey {
-    /// Its public halves.
+    /// The public parts of the key.
     pub key: RecoveryPublicKey,
-    /// What it said of its successor: the next of these, or the fleet's.
+    /// This key's signature over its successor, which is the next former key or the current key.
     pub signature: [u8; 64],
-    /// Log time of the succession.
+    /// Log time at which the rotation started.
     pub since: LogTime,
-    /// Whether nothing is sealed to it any more.
+    /// Whether the rotation is complete, so that nothing is encrypted with this key.
     pub finished: bool,
 }
 
-/// When a share was shown last.
+/// The latest attestation of a share.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attest {
-    /// Log time.
+    /// Log time of the attestation.
     pub at: LogTime,
-    /// How many rebuild the key.
+    /// Number of shares needed to reconstruct the key.
     pub threshold: u8,
-    /// How many shares its set has.
+    /// Number of shares in the set.
     pub total: u8,
 }
 
-/// What is wanted of a cluster's keys: numbers of orders, 0 before the first.
+/// Counters of the requested and completed key rotations of a cluster. Each starts at 0.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct KeyOrders {
-    /// Orders for the KEK.
+    /// Number of requested cluster key rotations.
     pub kek: u64,
-    /// Those that were fulfilled.
+    /// Number of completed cluster key rotations.
     pub kek_done: u64,
-    /// Orders for the data key.
+    /// Number of requested data key rotations.
     pub dek: u64,
-    /// Those that were fulfilled.
+    /// Number of completed data key rotations.
     pub dek_done: u64,
 }
 
-/// The signing keys of a cluster that began a lineage.
+/// The signing key history of a cluster that has started a new lineage.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lineage {
-    /// Signing keys before the one of the cluster, oldest first.
+    /// Former signing keys, oldest first.
     pub former: Vec<SigningPublicKey>,
-    /// Since when the cluster's key waits for an operator.
+    /// Time since which the current signing key has been waiting for approval.
     pub unapproved: Option<LogTime>,
 }
 
-/// All of it.
+/// All key management state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct KeyBook {
-    /// Oldest first.
+    /// Former recovery keys, oldest first.
     pub(crate) former: Vector<Arc<FormerKey>>,
-    /// Of the fleet's recovery key, by set and index.
+    /// Share attestations for the current recovery key, by set and index.
     pub(crate) attests: OrdMap<([u8; 5], u8), Attest>,
     pub(crate) orders: OrdMap<ClusterId, KeyOrders>,
     pub(crate) lineages: OrdMap<ClusterId, Arc<Lineage>>,
@@ -277,7 +278,7 @@ fn order(state: &mut State, command: OrderKeys) -> Result<Outcome, Refusal> {
         return Err(Refusal::InvalidField { field: Field::KeyOrder });
     }
     let mut orders = state.key_orders(&command.cluster);
-    // One that is not fulfilled yet stands for this one, too.
+    // An outstanding request already covers this one.
     if command.kek && orders.kek == orders.kek_done {
         orders.kek += 1;
     }
@@ -327,41 +328,41 @@ fn attest(
     Ok(Outcome::KeysNoted { new })
 }
 
-/// How many holders showed their shares lately.
+/// A summary of recent share attestations.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Attested {
-    /// In the last 180 days, of the set that most showed.
+    /// Number of shares attested in the last 180 days, in the set that is closest to its threshold.
     pub holders: usize,
-    /// How many rebuild the key; 0: no holder ever told.
+    /// Number of shares needed to reconstruct the key, or 0 if no share was ever attested.
     pub threshold: u8,
-    /// Whether too few did, for 180 days since the key was made.
+    /// Whether too few shares are attested and the key is at least 180 days old.
     pub is_overdue: bool,
 }
 
 impl State {
-    /// What is wanted of a cluster's keys.
+    /// Returns a cluster's key rotation counters.
     #[must_use]
     pub fn key_orders(&self, cluster: &ClusterId) -> KeyOrders {
         self.keys.orders.get(cluster).copied().unwrap_or_default()
     }
 
-    /// The recovery keys before the fleet's, oldest first.
+    /// Returns the former recovery keys, oldest first.
     pub fn former_recovery_keys(&self) -> impl Iterator<Item = &FormerKey> {
         self.keys.former.iter().map(AsRef::as_ref)
     }
 
-    /// The shares of the fleet's recovery key that were shown, by set and number.
+    /// Returns the share attestations for the current recovery key, by set and index.
     pub fn attests(&self) -> impl Iterator<Item = (&([u8; 5], u8), &Attest)> {
         self.keys.attests.iter()
     }
 
-    /// The signing keys of a cluster that began a lineage.
+    /// Returns a cluster's signing key history, if it has started a new lineage.
     #[must_use]
     pub fn lineage_of(&self, cluster: &ClusterId) -> Option<&Lineage> {
         self.keys.lineages.get(cluster).map(AsRef::as_ref)
     }
 
-    /// Whether enough holders showed their shares, as of `now`.
+    /// Summarizes the share attestations as of `now`.
     #[must_use]
     pub fn attested(&self, now: LogTime) -> Attested {
         let made = self.keys.former.last().map(|former| former.since);
@@ -372,7 +373,7 @@ impl State {
             let of = sets.entry(*set).or_insert((0, row.threshold));
             of.0 += usize::from(now.millis_since(row.at) < ATTEST_MS);
         }
-        // The set that is nearest to rebuilding the key.
+        // Choose the set that is closest to reconstructing the key.
         let key = |(holders, threshold): (usize, u8)| {
             (holders + usize::from(SHARES_MAX)).saturating_sub(usize::from(threshold))
         };

@@ -1,5 +1,7 @@
-//! What upload and read leases share, and the read leases. A lease lives from the log entry that
-//! opens it to the one that ends it; clocks only decide when an end may be proposed (B2).
+//! Read leases, and the renewal and expiry logic that they share with upload leases.
+//!
+//! A lease is active from the log entry that opens it until the entry that ends it. Clocks
+//! determine only when the end may be proposed (B2).
 
 use proto_types::{ClusterId, LeaseId};
 
@@ -99,7 +101,7 @@ pub(crate) fn expire(
     time::require_flowing(state)?;
     let mut ended = 0;
     for lease in &command.leases {
-        // Asked again here: the lease may have been renewed after the leader looked.
+        // Check again, because the lease may have been renewed after the leader selected it.
         let due = |expires| expires <= context.now;
         let gone = if state.uploads.get(lease).is_some_and(|upload| due(upload.expires)) {
             end_upload(state, context, *lease, LeaseEnd::Expired)
@@ -113,7 +115,7 @@ pub(crate) fn expire(
     Ok(Outcome::Expired { ended, skipped: command.leases.len() as u64 - ended })
 }
 
-/// Ends an upload lease if it is live, and says whether it was.
+/// Ends an upload lease and returns whether it was active.
 pub(crate) fn end_upload(
     state: &mut State,
     context: &mut Context<'_>,
@@ -145,7 +147,7 @@ fn end_read_lease(
     true
 }
 
-/// Refuses when there would be more than `max`.
+/// Returns a limit error if `have` exceeds `max`.
 pub(crate) fn within(limit: Limit, have: usize, max: usize) -> Result<(), Refusal> {
     if have > max {
         return Err(Refusal::LimitReached { limit, have: have as u64, max: max as u64 });

@@ -1,6 +1,8 @@
-//! The active level: what every member can apply. A command above it is refused, so that a node with
-//! an older program never meets an entry that it cannot read. The level only rises, by an entry of
-//! its own, which the leader proposes once every member supports it.
+//! The active feature level, which every member supports.
+//!
+//! Commands above this level are rejected, so a node that runs an older release never receives an
+//! entry that it cannot read. The level only increases, through a log entry that the leader
+//! proposes once every member supports the new level.
 
 use proto_types::Level;
 
@@ -10,7 +12,7 @@ use crate::outcome::{Event, Outcome};
 use crate::refusal::Refusal;
 use crate::state::State;
 
-/// Refuses what is above the active level.
+/// Rejects a command that needs a higher level than the active one.
 pub(crate) fn require(state: &State, command: &Command) -> Result<(), Refusal> {
     let needed = command.level();
     if needed > state.level && command.waits_for_level() {
@@ -19,7 +21,8 @@ pub(crate) fn require(state: &State, command: &Command) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// Works in a log without a fleet too: what creates the fleet may need the level.
+/// Raises the level. This also works before the fleet is initialized, because initialization may
+/// need the level.
 pub(crate) fn raise(state: &mut State, context: &mut Context<'_>, command: RaiseLevel) -> Outcome {
     if command.to > state.level {
         state.level = command.to;
@@ -29,7 +32,7 @@ pub(crate) fn raise(state: &mut State, context: &mut Context<'_>, command: Raise
 }
 
 impl State {
-    /// The active level.
+    /// Returns the active feature level.
     #[must_use]
     pub const fn level(&self) -> Level {
         self.level

@@ -1,10 +1,13 @@
-//! The replicated state of a fleet and its pure rules. Every coordinator applies the same log
-//! entries to the same state and gets the same outcomes (invariant R1): there is no I/O, no clock
-//! and no randomness here, and nothing that knows of Raft, gRPC or files.
+//! The coordinators' deterministic replicated state machine.
 //!
-//! The way in is [`apply`]: a [`Request`] (a [`Command`] with the leader's time and the sender's
-//! session) and the [`LogContext`] give an [`Outcome`] and [`Event`]s for the shell to act on. The
-//! way out are the queries on [`State`]. [`codec`] holds the versioned bytes of both.
+//! Every coordinator applies the same log entries to the same state and gets the same outcomes
+//! (invariant R1). This crate has no I/O, clock or randomness, and does not depend on Raft, gRPC or
+//! files.
+//!
+//! [`apply`] takes a [`Request`] (a [`Command`] with the leader's time and the sender's session)
+//! and a [`LogContext`]. It returns an [`Outcome`] and [`Event`]s for the coordinator to act on.
+//! Queries are methods of [`State`]. [`codec`] has the versioned encoding of requests, outcomes and
+//! the state.
 
 mod agents;
 mod apply;

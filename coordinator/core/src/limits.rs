@@ -1,152 +1,165 @@
-//! Every bound that `apply` holds commands to. They keep a Raft entry under 4 KiB and the state
-//! within the memory of a coordinator. Changing one changes what `apply` answers, so it needs a
-//! new request version once a release is out.
+//! The limits that `apply` enforces on commands.
+//!
+//! They keep a commit's Raft entry under 4 KiB and the state within a coordinator's memory.
+//! Changing a released limit changes the outcomes of `apply`, and so requires a new request
+//! version.
 
-/// Results kept per session; an older repeat is refused.
+/// Maximum number of cached results per session. A retry of an older request is rejected.
 pub const SESSION_RESULTS_MAX: usize = 64;
-/// A session unused for this long may be forgotten: far longer than any client retries a request.
+/// Idle time after which a session may be removed. It is far longer than any client retries a
+/// request.
 pub const SESSION_IDLE_MS: u64 = 24 * 60 * 60 * 1000;
-/// Sessions kept at one time. With a day of idle time this admits a new client every 1.3 seconds.
+/// Maximum number of sessions. With one day of idle time, this allows a new client every 1.3
+/// seconds.
 pub const SESSIONS_MAX: usize = 65_536;
 
-/// Longest time an upload lease lives without a renewal: a day.
+/// Maximum upload lease duration without a renewal: one day.
 pub const UPLOAD_TTL_MS_MAX: u64 = 24 * 60 * 60 * 1000;
-/// Longest time a read lease lives without a renewal: a week, for a person who restores slowly.
+/// Maximum read lease duration without a renewal: one week, to allow for slow manual restores.
 pub const READ_TTL_MS_MAX: u64 = 7 * 24 * 60 * 60 * 1000;
-/// Upload leases of one cluster at one time: one agent is active and uploads one point; the rest
-/// are what crashed predecessors left to expire.
+/// Maximum number of upload leases per cluster. The active agent needs one. The rest allow for
+/// unexpired leases of crashed agents.
 pub const UPLOADS_PER_CLUSTER_MAX: usize = 8;
-/// Read leases of one cluster at one time.
+/// Maximum number of read leases per cluster.
 pub const READS_PER_CLUSTER_MAX: usize = 64;
 
-/// Config bundles that one point may need. Agents repack at 64; twice that leaves room.
+/// Maximum number of config bundles per backup. This is twice the count at which agents repack.
 pub const CONFIG_BUNDLES_MAX: usize = 128;
-/// Bundles that one commit may add: one config bundle, manifest, key bundle and wraps, doubled.
+/// Maximum number of bundles that a commit adds: twice one config bundle, manifest, key bundle and
+/// wrapped keys file.
 pub const ADDED_MAX: usize = 8;
-/// Bundles that one commit may drop: all that a point can need.
+/// Maximum number of bundles that a commit drops, which equals the maximum that a backup can
+/// require.
 pub const DROPPED_MAX: usize = CONFIG_BUNDLES_MAX + 4;
-/// Nodes that one commit may name as holders of a bundle.
+/// Maximum number of holders that a commit lists for a bundle.
 pub const HOLDERS_MAX: usize = 16;
-/// Sources of one point.
+/// Maximum number of sources per backup.
 pub const PROOFS_MAX: usize = 16;
-/// Bytes of a source's name.
+/// Maximum length of a source name.
 pub const SOURCE_BYTES_MAX: usize = 32;
-/// Bytes of the reason of one proof.
+/// Maximum length of the reason for a source's backup status.
 pub const REASON_BYTES_MAX: usize = 200;
-/// Bytes of one commit as a log entry, by the estimate of `CommitPoint::entry_bytes`.
+/// Maximum size of a commit's log entry, as estimated by `CommitPoint::entry_bytes`.
 pub const COMMIT_BYTES_MAX: u64 = 4096;
 pub use proto_types::CARRIED_BYTES_MAX;
 
-/// Labels of one cluster.
+/// Maximum number of labels per cluster.
 pub const LABELS_MAX: usize = 32;
-/// Bytes of all labels of one cluster, keys and values.
+/// Maximum total length of a cluster's label keys and values.
 pub const LABEL_BYTES_MAX: usize = 2048;
-/// Bytes of the UID of a `kube-system` namespace (36 as Kubernetes writes it).
+/// Maximum length of a `kube-system` namespace UID. Kubernetes UIDs have 36 bytes.
 pub const KUBE_SYSTEM_UID_BYTES_MAX: usize = 64;
-/// Bytes of a fleet's name.
+/// Maximum length of a fleet name.
 pub const FLEET_NAME_BYTES_MAX: usize = 63;
 
-/// Bundle ids in one `RecordHolders`, present and absent together: 3.5 KiB of ids.
+/// Maximum number of present and absent bundle IDs in one `RecordHolders`, which is 3.5 KiB of IDs.
 pub const RECORDED_HOLDERS_MAX: usize = 112;
-/// Objects that one upload may announce: what its commit may add, twice.
+/// Maximum number of objects that an upload announces: twice the number that its commit may add.
 pub const OBJECTS_PER_UPLOAD_MAX: usize = 2 * ADDED_MAX;
-/// Bytes of a scheduled snapshot's target and name.
+/// Maximum length of a scheduled snapshot's target and name.
 pub const SNAPSHOT_NAME_BYTES_MAX: usize = 512;
-/// Bytes of why a scheduled snapshot failed.
+/// Maximum length of a scheduled snapshot's error message.
 pub const SNAPSHOT_PROBLEM_BYTES_MAX: usize = 600;
-/// Leases or sessions in one expiry command: 2 KiB of ids.
+/// Maximum number of leases or sessions in one expiry command, which is 2 KiB of IDs.
 pub const EXPIRED_MAX: usize = 128;
 
-/// Coordinators admitted by `AddNode` at one time.
+/// Maximum number of admitted coordinators.
 pub const NODES_MAX: usize = 32;
-/// Coordinators that vote.
+/// Maximum number of voting coordinators.
 pub const VOTERS_MAX: usize = 15;
-/// Bytes of a coordinator's address: a DNS name of 253 and a port.
+/// Maximum length of a coordinator's address: a 253-byte DNS name and a port.
 pub const NODE_ADDRESS_BYTES_MAX: usize = 259;
 
-/// Bytes of one piece of a state that is restored: with its tags under the limit of a log entry.
+/// Maximum size of one chunk of a restored state. With its tags, it fits in a log entry.
 pub const RESTORE_PIECE_BYTES_MAX: usize = 12 << 10;
-/// Bytes of an encoded state that is restored: some millions of points.
+/// Maximum size of a restored state, enough for several million backups.
 pub const RESTORE_BYTES_MAX: u64 = 4 << 30;
-/// Coordinators that a restored snapshot names.
+/// Maximum number of coordinators in a restored snapshot.
 pub const RESTORE_NODES_MAX: usize = 256;
-/// Bytes of the certificate of a fleet's root.
+/// Maximum size of the root CA certificate.
 pub const AUTHORITY_CERTIFICATE_BYTES_MAX: usize = 2048;
-/// Bytes of the sealed private key of a fleet's root.
+/// Maximum size of the root CA's encrypted private key.
 pub const AUTHORITY_KEY_BYTES_MAX: usize = 1024;
-/// Join tokens kept at one time, open or used: far more than coordinators join in an hour.
+/// Maximum number of stored join tokens, used or not. It is far more than the coordinators that
+/// join in an hour.
 pub const JOIN_TOKENS_MAX: usize = 64;
-/// Longest time a join token can be redeemed: a day.
+/// Maximum lifetime of a join token: one day.
 pub const JOIN_TOKEN_TTL_MS_MAX: u64 = 24 * 60 * 60 * 1000;
 
-/// Entries of one closed segment of the audit log. As many at most are state, some 200 bytes each.
+/// Number of entries in a closed audit log segment. The state holds at most this many, at about 200
+/// bytes each.
 pub const AUDIT_SEGMENT_ENTRIES: usize = 1024;
-/// Bytes of one encoded entry of the audit log: its texts, twice.
+/// Maximum size of an encoded audit entry, about twice the size of its text fields.
 pub const AUDIT_ENTRY_BYTES_MAX: usize = 1024;
-/// Bytes of an act's word.
+/// Maximum length of an audit action name.
 pub const AUDIT_WORD_BYTES_MAX: usize = 40;
-/// Bytes of a refusal's code in the audit log.
+/// Maximum length of an error code in the audit log.
 pub const AUDIT_CODE_BYTES_MAX: usize = 40;
-/// Bytes of the text in an act's subject: a finding's kind and most of its subject.
+/// Maximum length of an audit subject's text. It fits a finding's kind and most of its subject.
 pub const AUDIT_TEXT_BYTES_MAX: usize = 200;
-/// Refusals of one actor, act and code within this time are one entry.
+/// Window in which rejections with the same actor, action and code are aggregated into one entry.
 pub const AUDIT_REFUSAL_MS: u64 = 60_000;
-/// Kinds of refusals that are counted at one time; of one more, the oldest is written at once.
+/// Maximum number of rejection aggregates. When it is reached, the oldest is written immediately.
 pub const AUDIT_PENDING_MAX: usize = 128;
 
-/// Findings of one scope (a cluster, a node or the fleet).
+/// Maximum number of findings per scope (a cluster, a node or the fleet).
 pub const FINDINGS_PER_SCOPE_MAX: usize = 256;
-/// Bytes of a finding's kind.
+/// Maximum length of a finding's kind.
 pub const FINDING_KIND_BYTES_MAX: usize = 64;
-/// Bytes of a finding's subject.
+/// Maximum length of a finding's subject.
 pub const FINDING_SUBJECT_BYTES_MAX: usize = 256;
-/// Bytes of a finding's message, and of its remedy.
+/// Maximum length of a finding's message, and of its remedy.
 pub const FINDING_TEXT_BYTES_MAX: usize = 1024;
 
-/// Enrolment tokens kept at one time, open or used: a fleet enrols in batches of this many clusters.
+/// Maximum number of stored enrollment tokens, used or not. This bounds the size of an enrollment
+/// batch.
 pub const ENROL_TOKENS_MAX: usize = 4096;
-/// Longest time an enrolment token can be redeemed: a quarter.
+/// Maximum lifetime of an enrollment token: 92 days.
 pub const ENROL_TOKEN_TTL_MS_MAX: u64 = 92 * 24 * 60 * 60 * 1000;
-/// Agents that one token may enrol.
+/// Maximum number of agents that one token can enroll.
 pub const ENROL_COUNT_MAX: u32 = 10_000;
-/// Agents that wait for approval at one time, those that were rejected included.
+/// Maximum number of pending enrollments, including rejected ones.
 pub const ENROLMENTS_WAITING_MAX: usize = 4096;
-/// How long an approved agent may come for its certificate, where its token ends sooner: a week.
+/// Time that an approved agent has to collect its certificate, even if its token expires sooner:
+/// one week.
 pub const ENROL_APPROVED_MS: u64 = 7 * 24 * 60 * 60 * 1000;
 
-/// How long an act that needs a second admin waits where nobody says otherwise: three days.
+/// Default delay for pending changes: three days.
 pub const ACT_DELAY_MS: u64 = 72 * 60 * 60 * 1000;
-/// The shortest wait in a fleet that asked for a floor: a day.
+/// Minimum delay for pending changes, if the fleet has enabled the minimum: one day.
 pub const ACT_DELAY_FLOOR_MS: u64 = 24 * 60 * 60 * 1000;
-/// The longest wait: a quarter.
+/// Maximum delay for pending changes: 92 days.
 pub const ACT_DELAY_MS_MAX: u64 = 92 * 24 * 60 * 60 * 1000;
-/// Acts that wait at one time.
+/// Maximum number of pending changes.
 pub const ACTS_WAITING_MAX: usize = 64;
 
-/// The longest hold, from the moment it is made or made longer: ten years. One that was mistyped lasts.
+/// Maximum duration of a hold from its creation or extension: ten years. A mistyped hold cannot be
+/// shortened.
 pub const HOLD_MS_MAX: u64 = 10 * 366 * 24 * 60 * 60 * 1000;
-/// Points of one cluster that are held at one time.
+/// Maximum number of holds per cluster.
 pub const HOLDS_PER_CLUSTER_MAX: usize = 1024;
-/// Deleted clusters whose keys are accounted for.
+/// Maximum number of erasure records for deleted clusters.
 pub const ERASURES_MAX: usize = 4096;
 
-/// Policies of a fleet. With their selectors and a zone they are one log entry, of at most 15 KiB.
+/// Maximum number of retention policies. With their selectors and time zone, they form one log
+/// entry of at most 15 KiB.
 pub const POLICIES_MAX: usize = 48;
-/// Bytes of the name of a policy, of its file, and of its zone.
+/// Maximum length of a policy name, a policy file name and a time zone name.
 pub const POLICY_TEXT_BYTES_MAX: usize = 63;
-/// Bytes of the selectors of all policies, by `Selector::bytes`.
+/// Maximum total size of all policy selectors, as measured by `Selector::bytes`.
 pub const SELECTOR_BYTES_MAX: usize = 4096;
-/// Offsets of a zone: two a year for eighty years, and some that have four.
+/// Maximum number of offset transitions in a time zone: two per year for eighty years, with
+/// headroom for zones that have four.
 pub const ZONE_CHANGES_MAX: usize = 400;
-/// Runs of points that one removal names.
+/// Maximum number of backup ranges in one prune command.
 pub const REMOVED_RUNS_MAX: usize = 128;
-/// Points that one entry removes: commits wait meanwhile.
+/// Maximum number of backups that one log entry prunes. Commits are blocked while it is applied.
 pub const REMOVED_POINTS_MAX: usize = 4096;
-/// Acts that were withdrawn and still keep points.
+/// Maximum number of withdrawn pending changes that still keep backups.
 pub const WITHDRAWN_MAX: usize = 64;
-/// Runs of verified backups in one removal.
+/// Maximum number of ranges of verified backups in one prune command.
 pub const VERIFIED_RUNS_MAX: usize = 512;
-/// Backups that one finding holds.
+/// Maximum number of backups that one finding holds.
 pub const HELD_PER_FINDING_MAX: usize = 64;
-/// Bytes of an agent's version number.
+/// Maximum length of an agent's version number.
 pub const AGENT_VERSION_BYTES_MAX: usize = 64;

@@ -1,7 +1,9 @@
-//! Who belongs to the fleet's coordinators and how that changes: one change at a time, decided by
-//! log order, and no change of voters before every needed bundle is on a majority of the new ones
-//! (invariant B1). Who votes at this moment is Raft's own and arrives with each entry; here is what
-//! Raft does not keep: ids that were ever given out, nodes that were removed, the change under way.
+//! Coordinator membership and voter changes.
+//!
+//! Only one change runs at a time, in log order. The voters change only after every required bundle
+//! is on a quorum of the new voters (invariant B1). Raft tracks the current voters and passes them
+//! with each entry. This module tracks the rest: assigned node IDs, removed nodes and the change in
+//! progress.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -18,8 +20,8 @@ use crate::state::State;
 use crate::voters::Voters;
 use crate::{bucket, fleet, leases};
 
-/// Gives out an id that nobody ever had. The same name and address again get the same one, while
-/// the node has not begun to vote.
+/// Admits a node with an ID that was never used before. A retry with the same name and address
+/// returns the same ID, unless the node is or is becoming a voter.
 pub(crate) fn add(
     state: &mut State,
     context: &mut Context<'_>,
@@ -51,7 +53,7 @@ pub(crate) fn add(
     Ok(Outcome::NodeAdded { node })
 }
 
-/// What people call a node, and where others reach it.
+/// Validates a node's name and address.
 pub(crate) fn check_names(name: &str, address: &str) -> Result<(), Refusal> {
     proto_types::check_cluster_name(name)
         .map_err(|_| Refusal::InvalidField { field: Field::NodeName })?;
@@ -61,7 +63,7 @@ pub(crate) fn check_names(name: &str, address: &str) -> Result<(), Refusal> {
     Ok(())
 }
 
-/// A row for a new node, under an id that nobody ever had.
+/// Adds a row for a new node, with an ID that was never used before.
 pub(crate) fn admit(
     state: &mut State,
     context: &mut Context<'_>,
@@ -86,7 +88,7 @@ pub(crate) fn admit(
     Ok(node)
 }
 
-/// Begins to change who votes, by one node.
+/// Starts a change that adds or removes exactly one voter.
 pub(crate) fn begin(
     state: &mut State,
     context: &mut Context<'_>,
@@ -121,14 +123,16 @@ pub(crate) fn begin(
     Ok(Outcome::ChangeBegun)
 }
 
-/// From here on the change may reach Raft: every needed bundle is on a majority of the new voters,
-/// and no point is committed any more that is not (invariant B1).
+/// Allows the change to proceed to Raft, if every required bundle is on a quorum of the new voters.
+/// From then on, commits must also reach that quorum (invariant B1).
 pub(crate) fn seal(state: &mut State, of: OfChange) -> Result<Outcome, Refusal> {
     let change = require_change(state, of)?;
     if !change.sealed {
-        // One that nobody holds gets no worse by it, and would hold up every change for ever.
+        // Skip lost bundles. The change does not make their loss worse, and they would block it
+        // forever.
         for (id, row) in state.bundles().filter(|(_, row)| !row.is_nowhere()) {
-            // By name: that the old voters' log has it says nothing of the new ones.
+            // Count only recorded holders. A bundle in the old voters' log is not necessarily on
+            // the new voters.
             let named = BundleRow { in_log: false, ..row.clone() };
             bucket::require_durable(*id, Some(&named), &Voters::of(change.voters.clone()))?;
         }
@@ -137,7 +141,8 @@ pub(crate) fn seal(state: &mut State, of: OfChange) -> Result<Outcome, Refusal> 
     Ok(Outcome::ChangeSealed)
 }
 
-/// Ends the change: done when Raft has the new voters, given up when it was not sealed yet.
+/// Ends the change. It is completed if Raft has the new voters, and canceled if it is not sealed
+/// yet.
 pub(crate) fn end(
     state: &mut State,
     context: &mut Context<'_>,
@@ -158,7 +163,7 @@ pub(crate) fn end(
     Ok(Outcome::ChangeEnded { done })
 }
 
-/// Removes a node that does not vote. Its id is never given out again.
+/// Removes a non-voting node. Its ID is never reused.
 pub(crate) fn remove(
     state: &mut State,
     context: &mut Context<'_>,
@@ -177,8 +182,8 @@ pub(crate) fn remove(
     Ok(Outcome::NodeRemoved { node })
 }
 
-/// Who votes is others now: of every bundle only those named count that have it. Before the change
-/// was sealed they were a majority of the new voters.
+/// Clears `in_log` on all bundles after the voters change, so that only recorded holders count.
+/// Sealing the change verified that those form a quorum of the new voters.
 pub(crate) fn forget_log(state: &mut State) {
     let in_log: Vec<_> =
         state.bundles.iter().filter(|(_, row)| row.in_log).map(|(id, _)| *id).collect();
@@ -189,11 +194,11 @@ pub(crate) fn forget_log(state: &mut State) {
     }
 }
 
-/// Takes a node out for ever; its copies count for nothing from here on.
+/// Permanently removes a node and stops counting its bundle copies.
 pub(crate) fn mark_removed(state: &mut State, context: &mut Context<'_>, node: NodeId) {
     let (name, address) = match state.nodes.get(&node) {
         Some(row) => (row.name.clone(), row.address.clone()),
-        // One of the first members, of whom Raft alone knew.
+        // An initial member has no row, because only Raft knows it.
         None => (String::new(), String::new()),
     };
     let row = NodeRow { id: node, name, address, state: NodeState::Removed, since: context.now };
@@ -212,7 +217,7 @@ pub(crate) fn mark_removed(state: &mut State, context: &mut Context<'_>, node: N
     context.events.push(Event::NodeRemoved { node });
 }
 
-/// The change that is meant: another one may have begun meanwhile.
+/// Returns the change that `of` identifies. A different change may have started in the meantime.
 fn require_change(state: &State, of: OfChange) -> Result<Arc<Change>, Refusal> {
     let change = state.change.clone().filter(|change| change.begun == of.begun);
     change.ok_or(Refusal::NoChange)
@@ -226,7 +231,7 @@ fn require_admitted(state: &State, node: NodeId) -> Result<(), Refusal> {
     }
 }
 
-/// `host:port`, without spaces: anything that a connection may be tried to.
+/// Returns whether `address` has the form `host:port`, without whitespace.
 pub(crate) fn is_address(address: &str) -> bool {
     (1..=NODE_ADDRESS_BYTES_MAX).contains(&address.len())
         && !address.chars().any(|c| c.is_control() || c.is_whitespace())
@@ -236,14 +241,16 @@ pub(crate) fn is_address(address: &str) -> bool {
 }
 
 impl State {
-    /// All nodes that were ever admitted or removed, by id. The first members are not among them
-    /// while nothing happened to them.
+    /// Returns all nodes that were ever admitted or removed, ordered by ID. An initial member is
+    /// included only after a command has affected it.
     pub fn nodes(&self) -> impl Iterator<Item = &NodeRow> {
         self.nodes.values().map(AsRef::as_ref)
     }
 
-    /// Whether this node was removed from the fleet. So was, by a forced recovery, everybody whom the
-    /// majority that was lost may have admitted without this node hearing of it.
+    /// Returns whether a node was removed from the fleet.
+    ///
+    /// After a forced recovery, this includes every ID that the lost quorum may have assigned
+    /// without this node's knowledge.
     #[must_use]
     pub fn was_removed(&self, node: NodeId) -> bool {
         match self.nodes.get(&node) {
@@ -252,25 +259,25 @@ impl State {
         }
     }
 
-    /// Whether this node has been one on whose disk others counted. With that disk it lost what it had
-    /// promised. `is_first` says that it is known for one of the first members.
+    /// Returns whether the fleet has relied on this node's disk, so that losing the disk loses
+    /// acknowledged data. `is_first` indicates that the node is known to be an initial member.
     #[must_use]
     pub fn has_taken_part(&self, node: NodeId, voters: &Voters, is_first: bool) -> bool {
-        // One that was added does not vote before it has the log. The first members do from the start,
-        // and get a row when they move, which may be before they ever ran.
+        // An added node votes only after it has the log. Initial members vote from the start, and
+        // get a row when their address changes, possibly before they have ever run.
         let has_row = self.nodes.get(&node).is_some_and(|row| row.state == NodeState::Admitted);
         (has_row && !is_first && voters.all().contains(&node))
             || self.bundles().any(|(_, row)| row.holders.contains(&node))
     }
 
-    /// The change of voters under way.
+    /// Returns the voter change in progress.
     #[must_use]
     pub fn change(&self) -> Option<&Change> {
         self.change.as_deref()
     }
 
-    /// Bundles that less than a majority of `voters` has: what a change of voters waits for. Not
-    /// for those that nobody has, or the bucket.
+    /// Counts the bundles that are not on a quorum of `voters`, and so block a voter change. Lost
+    /// bundles and bundles in the bucket are excluded.
     #[must_use]
     pub fn not_durable_on(&self, voters: &BTreeSet<NodeId>) -> u64 {
         let voters = Voters::of(voters.clone());
@@ -280,8 +287,8 @@ impl State {
         self.bundles().filter(|(_, row)| is_waited_for(row)).count() as u64
     }
 
-    /// Who has to have a bundle before it counts as durable: Raft's voters and, once a change is
-    /// sealed, the new ones as well.
+    /// Returns the voters of which a quorum must store a bundle for it to be durable: Raft's voters
+    /// and, once a change is sealed, also the new voters.
     #[must_use]
     pub fn durable_on(&self, voters: &Voters) -> Voters {
         match &self.change {

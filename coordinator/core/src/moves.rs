@@ -1,4 +1,4 @@
-//! A coordinator's new address. Raft's membership follows the row; the leader sees to it.
+//! Changes a coordinator's address. The leader then updates the Raft membership to match.
 
 use std::sync::Arc;
 
@@ -23,7 +23,7 @@ pub(crate) fn move_node(
     let name = match state.nodes.get(&node) {
         Some(row) if row.state == NodeState::Admitted => row.name.clone(),
         Some(_) => return Err(Refusal::NodeWasRemoved { node }),
-        // One of the first members, of whom Raft alone knew.
+        // An initial member has no row, because only Raft knows it.
         None if context.log.voters.all().contains(&node) => command.name.clone(),
         None => return Err(Refusal::NodeUnknown { node }),
     };

@@ -1,5 +1,5 @@
-//! What `apply` answers: an outcome for whoever asked, and events for the shell of every node.
-//! Both follow from state and entry alone.
+//! The results of `apply`: an outcome for the client, and events for each node to act on. Both
+//! depend only on the state and the log entry.
 
 use proto_types::{
     BundleId, ClusterId, Epoch, FleetId, LeaseId, Level, LogIndex, LogTime, NodeId, Sequence,
@@ -11,315 +11,295 @@ use crate::audit::Segment;
 use crate::refusal::Refusal;
 use crate::rows::{FindingKey, Instance};
 
-/// What an entry did.
+/// The result of applying a log entry.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Applied {
-    /// For whoever sent the command.
+    /// The response to the command's sender.
     pub outcome: Outcome,
-    /// For the shell, in order. Empty for a repeat.
+    /// Events for the node to act on, in order. A duplicate request produces none of its own.
     pub events: Vec<Event>,
 }
 
-/// The answer to a command. A refusal is an answer too (invariant R3).
+/// The response to a command. A rejection is also an outcome (invariant R3).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Outcome {
-    /// Refused; the state is as before, but for log time and the session.
+    /// The command was rejected. Only log time, the session and the audit log may have changed.
     Refused(Refusal),
-    /// The fleet exists.
+    /// The fleet is initialized.
     FleetReady {
-        /// Its id.
         fleet: FleetId,
     },
     /// The cluster is registered.
     ClusterRegistered {
-        /// Its id.
         cluster: ClusterId,
     },
-    /// The instance is the active one.
+    /// The agent instance is now the active one.
     EpochAcquired {
-        /// The cluster.
         cluster: ClusterId,
         /// The epoch to commit under.
         epoch: Epoch,
     },
-    /// The upload may begin.
+    /// The upload can start.
     UploadOpened {
-        /// Its lease.
         lease: LeaseId,
-        /// Where in the log the lease was opened. A node acknowledges bundles of this upload only
-        /// after it has applied the log to here (B2).
+        /// Log index at which the lease was opened. A node acknowledges this upload's bundles only
+        /// after it has applied the log up to this index (B2).
         index: LogIndex,
-        /// The parent's manifest, which the new manifest must name; zero before the first point.
+        /// The parent's manifest, which the new manifest must reference. Zero for the first backup.
         parent_manifest: BundleId,
-        /// When the lease may be ended.
+        /// Time at which the lease expires.
         expires: LogTime,
     },
-    /// The read may begin.
+    /// The read can start.
     ReadOpened {
-        /// Its lease.
         lease: LeaseId,
-        /// Where in the log the lease was opened.
+        /// Log index at which the lease was opened.
         index: LogIndex,
-        /// When the lease may be ended.
+        /// Time at which the lease expires.
         expires: LogTime,
     },
-    /// The lease lives on.
+    /// The lease was extended.
     LeaseRenewed {
-        /// The lease.
         lease: LeaseId,
-        /// When it may be ended now.
+        /// The new expiry time.
         expires: LogTime,
     },
-    /// The lease is over.
+    /// The lease has ended.
     LeaseEnded {
-        /// The lease.
         lease: LeaseId,
-        /// Whether it lived until this entry.
+        /// Whether the lease was active before this entry.
         was_live: bool,
     },
-    /// The recovery point exists.
+    /// The backup is committed.
     Committed {
-        /// Whose.
         cluster: ClusterId,
-        /// Its number.
         sequence: Sequence,
-        /// Its manifest.
         manifest: BundleId,
-        /// Where in the log it was committed.
+        /// Log index of the commit.
         index: LogIndex,
         /// Log time of the commit.
         time: LogTime,
     },
     /// Leases or sessions were ended.
     Expired {
-        /// How many ended.
         ended: u64,
-        /// How many were not due, or gone already.
+        /// Number that were not due or had already ended.
         skipped: u64,
     },
     /// The node's copies are recorded.
     HoldersRecorded {
-        /// Bundles whose holders changed.
+        /// Number of bundles whose holders changed.
         changed: u64,
-        /// Ids that no recovery point knows.
+        /// Number of IDs that belong to no backup.
         unknown: u64,
     },
-    /// The finding stands.
+    /// The finding is open.
     FindingRaised {
-        /// Whether it did not stand before.
+        /// Whether this command opened it.
         new: bool,
     },
-    /// The finding does not stand.
+    /// The request to clear the finding was processed.
     FindingCleared {
-        /// Whether it stood before.
+        /// Whether an open finding was removed.
         existed: bool,
     },
-    /// The node may take part.
+    /// The node is admitted.
     NodeAdded {
-        /// Its id.
         node: NodeId,
     },
-    /// The change of voters is under way.
+    /// The voter change has started.
     ChangeBegun,
-    /// The change may reach Raft.
+    /// The voter change can proceed to Raft.
     ChangeSealed,
-    /// The change is over.
+    /// The voter change has ended.
     ChangeEnded {
-        /// Whether it was made, and not given up.
+        /// `true` if it was completed, `false` if it was canceled.
         done: bool,
     },
-    /// The node may not take part any more.
+    /// The node is removed from the fleet.
     NodeRemoved {
-        /// Its id.
         node: NodeId,
     },
-    /// The snapshot's leader led to its end.
+    /// The leader did not change while the snapshot was read.
     SnapshotSealed {
-        /// Where in the log that is proved.
+        /// Log index of the entry that proves it.
         index: LogIndex,
     },
-    /// The restore may send the state.
+    /// The snapshot restore can start sending the state.
     RestoreBegun {
-        /// Its name: of an earlier try, where the state is the same.
+        /// The restore ID. If an earlier attempt had the same state, this is that attempt's ID.
         restore: LeaseId,
-        /// Where in the log it was begun: bundles are acknowledged after this.
+        /// Log index at which the restore started. Bundles are acknowledged only after this index.
         index: LogIndex,
-        /// Bytes of the state that are here already.
+        /// Bytes of the state that were already received.
         received: u64,
     },
-    /// The piece is here.
+    /// The chunk was received.
     RestoreReceived {
-        /// Bytes of the state that are here.
+        /// Bytes of the state received so far.
         received: u64,
     },
-    /// The fleet holds the snapshot's state.
+    /// The snapshot's state is restored.
     Restored {
-        /// Its generation now.
+        /// The fleet's new generation.
         generation: u32,
     },
-    /// One node is the only voter.
+    /// The node is now the only voter.
     RecoveredByForce {
-        /// How many times that happened.
+        /// Number of forced recoveries so far.
         number: u64,
     },
-    /// The node's address is known.
+    /// The node's address is recorded.
     NodeMoved {
-        /// Its id.
         node: NodeId,
     },
-    /// Bundles are kept there, or are on their way.
+    /// The bundle storage location is set, or a migration to it is in progress.
     BundleHomeSet {
-        /// Where in the log the move was begun.
+        /// Log index at which the migration started.
         began: LogIndex,
-        /// Whether it is over.
+        /// Whether the migration is complete.
         settled: bool,
     },
     /// The object may be written.
     ObjectAnnounced {
-        /// What its name ends with.
+        /// The generation, which is the suffix of the object's name.
         generation: LogIndex,
     },
     /// The objects are recorded.
     ObjectsRecorded {
-        /// Bundles and objects that changed.
+        /// Number of bundles and objects that changed.
         changed: u64,
-        /// Those that did not, because they are not known, or of another move.
+        /// Number that were ignored because they are unknown or belong to another migration.
         unknown: u64,
     },
-    /// How the scheduled snapshot ended is known.
+    /// The scheduled snapshot's result was processed.
     SnapshotRecorded {
-        /// Whether it is the newest.
+        /// Whether it was recorded as the newest result.
         recorded: bool,
     },
-    /// The fleet's authority is recorded.
+    /// The fleet's CA is recorded.
     AuthoritySet,
-    /// The token can be redeemed.
+    /// The join token can be redeemed.
     JoinTokenCreated {
-        /// Until then.
         expires: LogTime,
     },
-    /// The fleet has at least the level that was asked for.
+    /// The fleet has at least the requested feature level.
     LevelRaised {
-        /// The active one.
+        /// The active level.
         level: Level,
     },
     /// Time is frozen.
     TimeFrozen {
-        /// Whether it was not before.
+        /// Whether this command froze it.
         new: bool,
     },
     /// Time is not frozen.
     TimeConfirmed {
-        /// Whether it was.
         was_frozen: bool,
-        /// Log time from which it goes on.
+        /// Log time from which time resumes.
         time: LogTime,
     },
-    /// The act is in the audit log, or counted for it.
+    /// The event is in the audit log, or in a rejection aggregate.
     ActRecorded {
-        /// The audit log's last entry.
+        /// Number of the last audit entry.
         number: u64,
     },
-    /// What was said of keys is in the state.
+    /// The key management command was recorded.
     KeysNoted {
-        /// Whether it was not before.
+        /// Whether it changed the state.
         new: bool,
     },
-    /// Another recovery key is the fleet's.
+    /// The fleet has a new recovery key.
     RecoveryRotated {
-        /// How many came before it.
+        /// Number of former recovery keys.
         generation: u32,
     },
-    /// The cluster's next point begins anew.
+    /// The cluster's next backup starts a new key lineage.
     LineageBegun {
-        /// Its lineage now.
+        /// The new lineage.
         lineage: u32,
-        /// Whether its points may be proved.
+        /// Whether the signing key is approved, so that backups can be marked complete.
         approved: bool,
     },
-    /// The cluster's agent is to change keys.
+    /// A key rotation was requested from the cluster's agent.
     KeysOrdered {
-        /// Orders for the KEK.
+        /// Number of requested cluster key rotations.
         kek: u64,
-        /// Orders for the data key.
+        /// Number of requested data key rotations.
         dek: u64,
     },
-    /// The enrolment token is known.
+    /// The enrollment token was created.
     EnrolTokenCreated {
-        /// The cluster that its holder will be, where it is one.
+        /// The cluster ID, if the token is for a single cluster.
         cluster: Option<ClusterId>,
-        /// Log time from which on it is refused.
+        /// Log time at which the token expires.
         expires: LogTime,
     },
-    /// The party is to be certified.
+    /// The principal is enrolled and can be issued a certificate.
     Enrolled {
-        /// The cluster, where it is one.
+        /// The cluster ID, if the principal is an agent.
         cluster: Option<ClusterId>,
         /// The generation of its certificates.
         generation: u32,
     },
-    /// The agent waits for approval.
+    /// The agent is waiting for approval.
     EnrolmentPending {
-        /// The cluster that it will be.
+        /// The cluster's ID once it is approved.
         cluster: ClusterId,
     },
     /// The new certificate is recorded.
     CertificateRecorded {
-        /// Its generation.
+        /// The certificate's generation.
         generation: u32,
     },
-    /// What the party has is void.
+    /// The principal's certificates are revoked.
     PartyRevoked {
-        /// Whether the fleet had recorded a certificate of it.
+        /// Whether the fleet had a record of the principal.
         was_known: bool,
     },
-    /// The agent that waited was approved or rejected.
+    /// The pending enrollment was approved or rejected.
     EnrolmentDecided {
-        /// Whether it was approved.
         approved: bool,
     },
-    /// The act waits.
+    /// The change is pending.
     ActRequested {
-        /// Where in the log it was requested: its number.
+        /// The change's ID, which is the log index of its request.
         act: LogIndex,
     },
-    /// The act was approved or cancelled.
+    /// The pending change was approved or canceled.
     ActDecided {
-        /// Whether it was approved.
         approved: bool,
-        /// When it is done.
+        /// Time at which an approved change is executed.
         due: LogTime,
     },
-    /// The act is done.
+    /// The pending change was executed.
     ActPerformed,
-    /// Acts wait as long as this.
+    /// The delay for pending changes is set.
     ActDelaySet {
-        /// Milliseconds.
         delay_ms: u64,
     },
     /// The agent's version is recorded.
     AgentRecorded,
-    /// The point is held.
+    /// The backup is held.
     PointHeld {
-        /// Until then at least.
+        /// The hold's expiry time, which may be later than requested.
         until: LogTime,
     },
-    /// Policies or labels count, or wait.
+    /// The policy or label change took effect or is pending.
     RetentionSet {
-        /// The act that they wait as; `None`: they count.
+        /// ID of the pending change, or `None` if the change took effect immediately.
         act: Option<LogIndex>,
-        /// The act that waited before, and whose place they took.
+        /// ID of the earlier pending change that this one replaced.
         withdrawn: Option<LogIndex>,
     },
-    /// Points are gone.
+    /// Backups were pruned.
     PointsRemoved {
-        /// How many.
         removed: u64,
     },
 }
 
 impl Outcome {
-    /// The refusal, if it is one.
+    /// Returns the rejection, if the command was rejected.
     #[must_use]
     pub const fn refusal(&self) -> Option<&Refusal> {
         match self {
@@ -329,141 +309,118 @@ impl Outcome {
     }
 }
 
-/// Something every node's shell may act on.
+/// A state change that each node may need to act on.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Event {
     /// The fleet was created.
     FleetCreated {
-        /// Its id.
         fleet: FleetId,
     },
     /// A cluster was registered.
     ClusterRegistered {
-        /// Its id.
         cluster: ClusterId,
     },
-    /// An agent instance became active; older epochs can commit nothing from here on.
+    /// An agent instance became active. Earlier epochs can no longer commit.
     EpochIssued {
-        /// The cluster.
         cluster: ClusterId,
         /// The new epoch.
         epoch: Epoch,
-        /// Who holds it.
+        /// The instance that holds the epoch.
         instance: Instance,
     },
-    /// An upload lease lives.
+    /// An upload lease was opened.
     UploadOpened {
-        /// The lease.
         lease: LeaseId,
-        /// The cluster.
         cluster: ClusterId,
     },
-    /// A read lease lives.
+    /// A read lease was opened.
     ReadOpened {
-        /// The lease.
         lease: LeaseId,
-        /// The cluster.
         cluster: ClusterId,
-        /// The point.
         sequence: Sequence,
     },
-    /// A lease is over. Bundles that came under it, and that [`crate::State::is_needed`] denies,
-    /// may be deleted.
+    /// A lease ended. Bundles uploaded under it may be deleted if [`crate::State::is_needed`]
+    /// returns `false`.
     LeaseEnded {
-        /// The lease.
         lease: LeaseId,
-        /// The cluster.
         cluster: ClusterId,
-        /// Why.
         end: LeaseEnd,
     },
-    /// A recovery point exists.
+    /// A backup was committed.
     PointCommitted {
-        /// Whose.
         cluster: ClusterId,
-        /// Its number.
         sequence: Sequence,
-        /// Its manifest.
         manifest: BundleId,
-        /// The bundles it brought in; nodes that lack one fetch it.
+        /// The bundles that the backup added. Nodes fetch any that they lack.
         added: Vec<BundleId>,
     },
-    /// Copies of these bundles went missing on a node; a repair is owed.
+    /// A node lost its copies of these bundles, so they need repair.
     CopiesLost {
-        /// The bundles.
         bundles: Vec<BundleId>,
     },
-    /// A finding was raised that did not stand before.
+    /// A new finding was opened.
     FindingRaised {
-        /// Which.
         key: FindingKey,
     },
     /// A node was admitted.
     NodeAdded {
-        /// Its id.
         node: NodeId,
     },
-    /// A node was removed; it must stop.
+    /// A node was removed and must stop.
     NodeRemoved {
-        /// Its id.
         node: NodeId,
     },
-    /// The state came from a snapshot.
+    /// The state was restored from a snapshot.
     Restored {
-        /// The fleet's generation now.
+        /// The fleet's new generation.
         generation: u32,
     },
-    /// A node was made the only voter by force.
+    /// A forced recovery made a node the only voter.
     RecoveredByForce {
-        /// Its id.
         node: NodeId,
-        /// How many times that happened.
+        /// Number of forced recoveries so far.
         number: u64,
     },
-    /// A node has another address.
+    /// A node's address changed.
     NodeMoved {
-        /// Its id.
         node: NodeId,
     },
-    /// The fleet's authority was recorded.
+    /// The fleet's CA was recorded.
     AuthoritySet,
-    /// The active level rose.
+    /// The active feature level increased.
     LevelRaised {
-        /// To this.
         level: Level,
     },
-    /// The audit log has one more entry.
+    /// An entry was appended to the audit log.
     Audited {
-        /// Its number.
         number: u64,
-        /// Whether it is of a refusal.
+        /// Whether the entry records a rejection.
         is_refused: bool,
     },
-    /// Entries of the audit log left the state: the node must have their file before it answers.
+    /// An audit log segment was removed from the state. The node must store it as a file before it
+    /// responds.
     AuditSegmentClosed {
-        /// The entries.
         segment: Arc<Segment>,
     },
-    /// A finding that stood was cleared.
+    /// An open finding was cleared.
     FindingCleared {
-        /// Which.
         key: FindingKey,
     },
 }
 
-/// Why a lease is over.
+/// The reason why a lease ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum LeaseEnd {
-    /// Its upload became a recovery point.
+    /// The upload was committed.
     Committed,
-    /// The agent gave the upload up.
+    /// The agent canceled the upload.
     Abandoned,
     /// The upload failed.
     Failed,
-    /// Another agent instance became active.
+    /// Another agent instance became active, or the upload's parent or keys changed.
     Superseded,
-    /// The reader is done.
+    /// The reader finished.
     ReadDone,
-    /// Nobody renewed it in time.
+    /// The lease was not renewed in time.
     Expired,
 }

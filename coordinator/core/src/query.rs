@@ -1,5 +1,6 @@
-//! What the shell asks of the state: what may be deleted, what is due, what is missing where, and
-//! what people see. Pure reads; whether a read is linearizable is the shell's business (R4).
+//! Read-only queries on the state: garbage collection, expiry, replication and status.
+//!
+//! The caller is responsible for making a read linearizable (R4).
 
 use std::collections::BTreeSet;
 
@@ -12,45 +13,45 @@ use crate::state::State;
 /// A bundle that some voters lack.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UnderReplicated {
-    /// The bundle.
     pub bundle: BundleId,
-    /// Voters that lack it; never empty.
+    /// Voters that lack the bundle. Never empty.
     pub missing: BTreeSet<NodeId>,
-    /// Nodes to fetch it from; empty when nobody is known to have it.
+    /// Nodes to fetch the bundle from. Empty if no copy is known.
     pub holders: BTreeSet<NodeId>,
 }
 
-/// A bundle that a node owes itself.
+/// A bundle that a node needs to fetch.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct MissingBundle {
-    /// The bundle.
     pub bundle: BundleId,
-    /// Length of its file.
+    /// The bundle's file size.
     pub bytes: u64,
-    /// Nodes to fetch it from; empty when nobody is known to have it.
+    /// Nodes to fetch the bundle from. Empty if no copy is known.
     pub holders: BTreeSet<NodeId>,
 }
 
-/// What `status` shows of a cluster.
+/// A cluster's summary for `status`.
 #[derive(Debug, Clone)]
 pub struct ClusterStatus<'a> {
-    /// The cluster.
     pub cluster: &'a Cluster,
-    /// Its newest point.
+    /// The newest backup.
     pub newest: Option<&'a PointRow>,
-    /// Its newest point with every source proved: the last good one.
+    /// The last good backup, in which every source is complete.
     pub newest_proved: Option<&'a PointRow>,
-    /// Number of its points.
+    /// Number of backups.
     pub points: u64,
-    /// Number of its live uploads.
+    /// Number of active uploads.
     pub uploads: u64,
-    /// Number of findings about it.
+    /// Number of open findings.
     pub findings: u64,
 }
 
 impl State {
-    /// Whether a committed point, a live upload or a live read needs the bundle (B2). A node may
-    /// delete only what this denies, and what did not come in under a lease that is still live.
+    /// Returns whether a committed backup, an active upload or an active read needs the bundle
+    /// (B2).
+    ///
+    /// A node may delete a bundle only if this returns `false` and the lease under which it was
+    /// uploaded has ended.
     #[must_use]
     pub fn is_needed(&self, bundle: &BundleId) -> bool {
         self.bundles.get(bundle).is_some_and(|row| row.points > 0)
@@ -58,7 +59,8 @@ impl State {
             || self.reads.values().any(|lease| lease.pinned.contains(bundle))
     }
 
-    /// Whether the lease, of either kind, was opened and not yet ended by a log entry.
+    /// Returns whether an upload lease, read lease or snapshot restore is active, that is, opened
+    /// and not yet ended by a log entry.
     #[must_use]
     pub fn lease_live(&self, lease: &LeaseId) -> bool {
         self.uploads.contains_key(lease)
@@ -66,22 +68,22 @@ impl State {
             || self.restore.as_ref().is_some_and(|restore| restore.id == *lease)
     }
 
-    /// Whether bundles may come in under this name: a live upload's, or that of the restore under
-    /// way.
+    /// Returns whether bundles may be uploaded under this ID, which must belong to an active upload
+    /// or snapshot restore.
     #[must_use]
     pub fn brings_bundles(&self, lease: &LeaseId) -> bool {
         self.uploads.contains_key(lease)
             || self.restore.as_ref().is_some_and(|restore| restore.id == *lease)
     }
 
-    /// The cluster that a live lease, of either kind, belongs to.
+    /// Returns the cluster of an active upload or read lease.
     #[must_use]
     pub fn lease_cluster(&self, lease: &LeaseId) -> Option<ClusterId> {
         let upload = self.uploads.get(lease).map(|lease| lease.cluster);
         upload.or_else(|| self.reads.get(lease).map(|lease| lease.cluster))
     }
 
-    /// The live uploads of a cluster.
+    /// Returns a cluster's active uploads.
     pub fn uploads_of<'a>(
         &'a self,
         cluster: &'a ClusterId,
@@ -89,7 +91,7 @@ impl State {
         self.uploads.iter().filter(move |(_, lease)| lease.cluster == *cluster)
     }
 
-    /// Leases whose time is over at `time`, as many as one `ExpireLeases` takes.
+    /// Returns the leases that have expired at `time`, up to the limit for one `ExpireLeases`.
     #[must_use]
     pub fn leases_due(&self, time: LogTime) -> Vec<LeaseId> {
         let uploads = self.uploads.iter().map(|(id, lease)| (id, lease.expires));
@@ -98,20 +100,20 @@ impl State {
         due.map(|(id, _)| *id).take(EXPIRED_MAX).collect()
     }
 
-    /// Sessions that nobody has used for [`SESSION_IDLE_MS`] at `time`, as many as one
-    /// `ExpireSessions` takes.
+    /// Returns the sessions that have been idle for [`SESSION_IDLE_MS`] at `time`, up to the limit
+    /// for one `ExpireSessions`.
     #[must_use]
     pub fn sessions_due(&self, time: LogTime) -> Vec<SessionId> {
         let due = self.sessions.iter().filter(|(_, session)| is_idle(session.last_used, time));
         due.map(|(id, _)| *id).take(EXPIRED_MAX).collect()
     }
 
-    /// Bundles that at least one of `voters` lacks, by id.
+    /// Returns the bundles that at least one of `voters` lacks, ordered by ID.
     #[must_use]
     pub fn under_replicated(&self, voters: &BTreeSet<NodeId>) -> Vec<UnderReplicated> {
         self.bundles
             .iter()
-            // Who has what the log has brought is not known yet.
+            // The holders of a bundle that was replicated through the log are not known yet.
             .filter(|(_, row)| self.wants_copies(row) && !row.in_log)
             .filter(|(_, row)| !voters.is_subset(&row.holders))
             .map(|(bundle, row)| UnderReplicated {
@@ -122,7 +124,7 @@ impl State {
             .collect()
     }
 
-    /// Bundles that `node` lacks, by id.
+    /// Returns the bundles that `node` lacks, ordered by ID.
     #[must_use]
     pub fn missing_on(&self, node: NodeId) -> Vec<MissingBundle> {
         self.bundles
@@ -137,16 +139,16 @@ impl State {
             .collect()
     }
 
-    /// The bundles that a point needs, with what is known of each.
+    /// Returns the bundles that a backup requires, with their rows.
     pub fn bundles_of<'a>(
         &'a self,
         point: &'a PointRow,
     ) -> impl Iterator<Item = (&'a BundleId, &'a BundleRow)> {
-        // Every needed bundle has a row: `commit` creates it, and nothing removes it before.
+        // Every required bundle has a row: `commit` creates it, and it outlives the backup.
         point.needs.iter().filter_map(|id| self.bundle(id).map(|row| (id, row)))
     }
 
-    /// The newest point of a cluster.
+    /// Returns a cluster's newest backup.
     #[must_use]
     pub fn newest_point(&self, cluster: &ClusterId) -> Option<&PointRow> {
         self.points(cluster).next_back()
@@ -161,13 +163,13 @@ impl State {
         points.find(|point| point.is_proved() && !point.is_empty() && self.absent_of(point) == 0)
     }
 
-    /// The newest point of a cluster that was committed at or before `time`.
+    /// Returns a cluster's newest backup that was committed at or before `time`.
     #[must_use]
     pub fn point_at(&self, cluster: &ClusterId, time: LogTime) -> Option<&PointRow> {
         self.points(cluster).rev().find(|point| point.committed <= time)
     }
 
-    /// What `status` shows of one cluster.
+    /// Returns the status of one cluster.
     #[must_use]
     pub fn cluster_status(&self, id: &ClusterId) -> Option<ClusterStatus<'_>> {
         let cluster = self.cluster(id)?;
@@ -181,21 +183,21 @@ impl State {
         })
     }
 
-    /// What `status` shows of every cluster, by id.
+    /// Returns the status of every cluster, ordered by ID.
     #[must_use]
     pub fn status(&self) -> Vec<ClusterStatus<'_>> {
         self.clusters.keys().filter_map(|id| self.cluster_status(id)).collect()
     }
 
-    /// When the fleet last committed something of a cluster's agent, be it only that nothing changed;
-    /// before the first point, when the cluster was registered.
+    /// Returns the commit time of a cluster's newest backup, including an unchanged one, or its
+    /// registration time if it has none.
     #[must_use]
     pub fn last_heard(&self, cluster: &Cluster) -> LogTime {
         let newest = self.points(&cluster.id).next_back();
         newest.map_or(cluster.registered, |point| point.committed)
     }
 
-    /// The findings of one scope, by kind and subject.
+    /// Returns the findings of one scope, ordered by kind and subject.
     pub fn findings_of(&self, scope: Scope) -> impl Iterator<Item = (&FindingKey, &Finding)> {
         let first = FindingKey { scope, kind: String::new(), subject: String::new() };
         self.findings
@@ -205,7 +207,7 @@ impl State {
     }
 }
 
-/// Whether a session last used at `last_used` may be forgotten at `time`.
+/// Returns whether a session that was last used at `last_used` may be removed at `time`.
 pub(crate) fn is_idle(last_used: LogTime, time: LogTime) -> bool {
     time.millis_since(last_used) >= SESSION_IDLE_MS
 }

@@ -9,7 +9,7 @@ use crate::state::State;
 const BUNDLE: BundleId = BundleId::from_bytes([7; 32]);
 const LEASE: LeaseId = LeaseId::from_bytes([1; 16]);
 
-/// A state in which the bundle's row stands but no point needs it any more, as after a deletion.
+/// Returns a state with a bundle row that no backup references, as after a deletion.
 fn without_points() -> State {
     let facts = BundleFacts {
         cluster: ClusterId::ZERO,
@@ -32,7 +32,7 @@ fn without_points() -> State {
     state
 }
 
-/// Invariant B2: each of point, upload and read keeps a bundle by itself.
+/// Invariant B2: a backup, an upload and a read are each sufficient to keep a bundle.
 #[test]
 fn invariant_b2_points_uploads_and_reads_each_keep_a_bundle_alone() {
     let mut state = without_points();

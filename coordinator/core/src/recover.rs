@@ -1,6 +1,8 @@
-//! What remains of a fleet when a majority of its coordinators is lost for good and one of those
-//! left is made the only voter by force: who is out, from where on ids and epochs count, and what
-//! nobody holds any more. The entry is written to a stopped node's own log; nobody else may.
+//! Forced recovery after the permanent loss of a quorum, which makes one surviving coordinator the
+//! only voter.
+//!
+//! Removes the other nodes, advances node IDs and epochs, and counts the lost bundles. The entry
+//! may only be written directly to the stopped node's own log.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -17,12 +19,12 @@ use crate::state::State;
 use crate::topic::Topic;
 use crate::{findings, fleet, members, restore};
 
-/// Ids of a recovered fleet begin in a new hundred: the lost majority may have given out some that
-/// this node never heard of.
+/// After a recovery, node IDs continue from the next multiple of this value. The lost quorum may
+/// have assigned IDs that this node does not know.
 const IDS_STEP: u64 = 100;
-/// Epochs begin so far behind the largest known one, for the same reason.
+/// Epochs continue from the next multiple of this value, for the same reason.
 const EPOCHS_STEP: u64 = 1000;
-/// Ids named in the finding's text before the rest are counted.
+/// Maximum number of node IDs listed in the finding's message.
 const NAMED_MAX: usize = 20;
 
 pub(crate) fn recover(
@@ -32,7 +34,7 @@ pub(crate) fn recover(
 ) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
     let node = command.node;
-    // Raft's own membership says so before this entry does.
+    // The Raft membership entry precedes this one.
     if context.log.voters.settled() != Some(&BTreeSet::from([node])) {
         return Err(Refusal::NotTheOnlyVoter { node });
     }
@@ -56,7 +58,7 @@ pub(crate) fn recover(
     };
     state.nodes.insert(node, Arc::new(row));
 
-    // Points that only the lost ones had acknowledged keep their numbers to themselves.
+    // Never reuse the sequence numbers of backups that only the lost nodes acknowledged.
     let clusters = state.clusters.iter().map(|(id, row)| {
         let sequence_floor = restore::floor_after(row);
         (*id, Arc::new(Cluster { sequence_floor, ..row.as_ref().clone() }))
@@ -107,24 +109,25 @@ fn message(recovery: &Recovery, points: usize) -> String {
 }
 
 impl State {
-    /// The forced recoveries that this fleet went through, oldest first.
+    /// Returns the fleet's forced recoveries, oldest first.
     pub fn recoveries(&self) -> impl DoubleEndedIterator<Item = &Recovery> {
         self.recoveries.values().map(AsRef::as_ref)
     }
 
-    /// How many they are. Of two nodes that each say that the other was removed, the one that knows
-    /// more of them is right.
+    /// Returns the number of forced recoveries. If two nodes each consider the other removed, the
+    /// one with the higher count is authoritative.
     #[must_use]
     pub fn recovery_count(&self) -> u64 {
         self.recoveries.len() as u64
     }
 
-    /// Ids below this one that nobody was admitted under belong to a lost majority.
+    /// Returns the lowest node ID that may be assigned. A lower ID without a row may have been
+    /// assigned by a lost quorum.
     pub(crate) fn ids_from(&self) -> NodeId {
         self.recoveries().next_back().map_or(NodeId::new(0), |recovery| recovery.ids_from)
     }
 
-    /// The smallest epoch that may be given out next.
+    /// Returns the lowest epoch that may be issued.
     pub(crate) fn epochs_from(&self) -> Epoch {
         self.recoveries().next_back().map_or(Epoch::new(0), |recovery| recovery.epochs_from)
     }

@@ -1,5 +1,7 @@
-//! A cluster goes, with everything that the state knows of it. What only its points needed is needed
-//! no more: nodes sweep their copies, and the leader deletes what is in the bucket.
+//! Deletes a cluster and its rows from the state, and releases bundles that are no longer needed.
+//!
+//! Nodes then garbage-collect their copies of released bundles, and the leader deletes the bucket
+//! objects.
 
 use proto_types::{BundleId, ClusterId, LogIndex, Sequence};
 
@@ -19,7 +21,7 @@ pub(crate) fn delete_cluster(state: &mut State, context: &mut Context<'_>, clust
     for point in points {
         state.points.remove(&point);
     }
-    // Bundles are of one cluster.
+    // Bundles are never shared between clusters.
     let bundles: Vec<BundleId> = state
         .bundles
         .iter()
@@ -29,7 +31,7 @@ pub(crate) fn delete_cluster(state: &mut State, context: &mut Context<'_>, clust
     for bundle in bundles {
         release(state, &bundle, None);
     }
-    // No snapshot keeps anything of a deleted cluster.
+    // Snapshots do not protect the objects of a deleted cluster.
     for (key, _) in state.pruned_objects_of(cluster) {
         state.objects[&key].pruned = None;
     }
@@ -52,10 +54,11 @@ pub(crate) fn delete_cluster(state: &mut State, context: &mut Context<'_>, clust
     state.clusters.remove(cluster);
 }
 
-/// No point needs the bundle any more. `pruned_at` is the log entry, if retention released it.
+/// Releases a bundle that no backup needs. `pruned_at` is the log index of the prune command, if
+/// retention released it.
 pub(crate) fn release(state: &mut State, bundle: &BundleId, pruned_at: Option<LogIndex>) {
     let Some(row) = state.bundles.remove(bundle) else { return };
-    // During a move the leader may have copied it and not said so yet.
+    // During a migration, the leader may have copied the bundle without recording it yet.
     let is_moving = !state.home.settled || state.home.to == BundleHome::Bucket;
     let copies = Some(state.home.copies).filter(|copies| copies.get() != 0);
     let copy = copies.filter(|_| is_moving && state.level >= RETENTION_LEVEL);

@@ -1,7 +1,9 @@
-//! Bringing a snapshot's state into an empty fleet: the encoded state arrives in pieces through the
-//! log, so that it is durable on a majority like everything else, and takes effect in one entry, or
-//! not at all. The fleet goes on as a new generation: what the old one may have issued after the
-//! snapshot (epochs, numbers of points, node ids) is never issued again.
+//! Restores a coordinator snapshot into an empty fleet.
+//!
+//! The encoded state is replicated in chunks through the Raft log, so it is durable on a quorum.
+//! One final entry activates it atomically. The fleet continues as a new generation, and never
+//! reuses epochs, sequence numbers or node IDs that the old fleet may have issued after the
+//! snapshot.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,13 +25,14 @@ use crate::state::State;
 use crate::topic::Topic;
 use crate::{codec, enrolment, findings, fleet, limits};
 
-/// Points of a new generation are numbered from the next multiple of this and one: no cluster makes
-/// as many between two snapshots, and a number tells at a glance that a restore lies before it.
+/// After a restore, sequence numbers continue from the next multiple of this value, plus one. No
+/// cluster makes that many backups between two snapshots, and the jump makes the restore easy to
+/// recognize.
 const SEQUENCE_STEP: u64 = 1_000_000;
-/// Epochs of a new generation begin this much later: an agent instance takes one each.
+/// Amount by which a restore advances epochs. Each agent instance uses one epoch.
 const EPOCH_STEP: u64 = 1_000_000;
 
-/// Begins a restore, or goes on with the same one.
+/// Starts a restore, or resumes one for the same state.
 pub(crate) fn begin(
     state: &mut State,
     context: &mut Context<'_>,
@@ -78,7 +81,7 @@ fn begun(restore: &Restore) -> Outcome {
     Outcome::RestoreBegun { restore: restore.id, index: restore.index, received: restore.received }
 }
 
-/// Nothing is ever overwritten: a fleet that has clusters keeps them.
+/// Rejects a fleet that has clusters, because a restore never overwrites data.
 fn require_empty(state: &State) -> Result<(), Refusal> {
     if state.clusters.is_empty() {
         Ok(())
@@ -87,7 +90,7 @@ fn require_empty(state: &State) -> Result<(), Refusal> {
     }
 }
 
-/// Takes the next piece of the encoded state. One that is there already answers the same.
+/// Adds the next chunk of the encoded state. Idempotent.
 pub(crate) fn piece(state: &mut State, command: &RestorePiece) -> Result<Outcome, Refusal> {
     let restore = require(state, command.restore)?;
     let bytes = command.bytes.len() as u64;
@@ -109,7 +112,7 @@ pub(crate) fn piece(state: &mut State, command: &RestorePiece) -> Result<Outcome
     Ok(Outcome::RestoreReceived { received })
 }
 
-/// Gives a restore up; the fleet is empty again.
+/// Cancels a restore, which leaves the fleet empty.
 pub(crate) fn abandon(
     state: &mut State,
     context: &mut Context<'_>,
@@ -122,7 +125,7 @@ pub(crate) fn abandon(
 
 fn end(state: &mut State, context: &mut Context<'_>, id: LeaseId, how: LeaseEnd) {
     state.restore = None;
-    // Of no cluster: what it brought in belongs to many.
+    // A restore uploads bundles of many clusters, so its lease belongs to none.
     let cluster = proto_types::ClusterId::ZERO;
     context.events.push(Event::LeaseEnded { lease: id, cluster, end: how });
 }
@@ -135,7 +138,7 @@ fn require(state: &State, id: LeaseId) -> Result<&Restore, Refusal> {
         .ok_or(Refusal::LeaseGone { lease: id })
 }
 
-/// The whole state is here: it takes the place of the empty one.
+/// Validates the fully received state and activates it.
 pub(crate) fn finish(
     state: &mut State,
     context: &mut Context<'_>,
@@ -165,7 +168,8 @@ pub(crate) fn finish(
         }
         _ => problem(RestoreProblem::Damaged),
     })?;
-    // A program that reads it comes to the same answer as one that does not.
+    // Reject a higher level even if this release can read it, so that all replicas reach the same
+    // outcome.
     if snapshot.level() > state.level() {
         return Err(problem(RestoreProblem::Newer));
     }
@@ -177,7 +181,7 @@ pub(crate) fn finish(
     if theirs.recovery != ours.recovery {
         return Err(problem(RestoreProblem::OtherRecoveryKey));
     }
-    // Nobody whom the snapshot's fleet knew could connect to this one.
+    // With a different CA, none of the snapshot's agents and users could connect.
     if let (Some(ours), Some(theirs)) = (state.authority(), snapshot.authority())
         && ours.root_certificate != theirs.root_certificate
     {
@@ -185,8 +189,8 @@ pub(crate) fn finish(
     }
     let generation = theirs.generation.max(ours.generation).saturating_add(1);
     let (id, old_nodes) = (restore.id, restore.nodes.clone());
-    // This fleet's own audit log goes on. Where the other one ended is said in it for ever, so that
-    // the log in the snapshot can be held against it.
+    // The new fleet keeps its own audit log. Record the old log's head in it, so that the log in
+    // the snapshot can be verified later.
     let before = snapshot.audit().head();
     context.audit_note = format!(
         "generation {generation}, audit log before ended with entry {} {}",
@@ -199,8 +203,8 @@ pub(crate) fn finish(
     Ok(Outcome::Restored { generation })
 }
 
-/// Everything is checked. What the snapshot says of clusters, points and bundles is taken over, what
-/// it says of the coordinators of then is not.
+/// Imports a validated snapshot. Takes over its clusters, backups and bundles, but not its
+/// coordinators.
 fn adopt(
     state: &mut State,
     context: &mut Context<'_>,
@@ -219,10 +223,10 @@ fn adopt(
     let mut fleet = state.fleet.as_deref().expect("a restore was begun in a fleet").clone();
     fleet.generation = generation;
     fleet.restored_from = Some(restore);
-    // When the fleet began, not when its new coordinators did.
+    // Keep the original fleet's creation time.
     fleet.created = snapshot.fleet.as_deref().map_or(fleet.created, |theirs| theirs.created);
     state.fleet = Some(Arc::new(fleet));
-    // The new coordinators' own, where they have one: it signed their certificates.
+    // Prefer the new coordinators' CA if they have one, because it signed their certificates.
     if state.authority.is_none() {
         state.authority = snapshot.authority;
     }
@@ -232,19 +236,19 @@ fn adopt(
         .bundles
         .into_iter()
         .map(|(id, mut row)| {
-            // Nobody has it until a node of this fleet says so.
+            // A bundle has no holders until a node of the new fleet reports it.
             let changed = Arc::make_mut(&mut row);
             changed.holders.clear();
             changed.in_log = false;
             (id, row)
         })
         .collect();
-    // Leases end with the fleet that gave them; sessions' results stay, so that what was done is not
-    // done again.
+    // Leases do not survive a restore. Session results do, so that a retried request is not applied
+    // twice.
     state.uploads = OrdMap::new();
-    // Bundles that were in a bucket are fetched to the disks first: what of it is still there nobody
-    // knows, and copies that came with the snapshot must not be released for it. What the old
-    // fleet's uploads had begun there is given up.
+    // Migrate bundles from the bucket to the disks first. The bucket's contents are unknown, so
+    // copies that came with the snapshot must not be released in favor of them. Objects from the
+    // old fleet's unfinished uploads are abandoned.
     if state.bundles.values().any(|row| row.object.is_some()) {
         let index = context.log.index;
         state.home = Home {
@@ -265,12 +269,13 @@ fn adopt(
     state.last_good_snapshot = snapshot.last_good_snapshot;
     state.reads = OrdMap::new();
     enrolment::adopt(state, &snapshot.parties);
-    // What waited then is asked for again, if it is still wanted; findings of it go with it.
+    // Pending changes and their findings are not restored. They must be requested again.
     state.act_delay = snapshot.act_delay;
     state.holds = snapshot.holds;
     state.retention = Retention { withdrawn: OrdMap::new(), ..snapshot.retention };
     state.erasures = snapshot.erasures;
-    // The coordinators of now are others, whose certificates are of the newest authority.
+    // Drop the old coordinators from the CA rotation state. The new ones have certificates from the
+    // newest CA.
     state.succession = snapshot.succession;
     let nodes = state.succession.moved.iter();
     let nodes = nodes.filter(|party| !matches!(party, PartyId::Coordinator(_)));
@@ -308,7 +313,8 @@ fn adopt(
 const REMEDY: &str = "make sure that no coordinator of the old fleet runs any more, let every cluster \
                       back up, look at `strongroom backup list`, then clear this finding";
 
-/// The cluster in the new generation: its agents begin new sessions, its points new numbers.
+/// Returns the cluster's row for the new generation. Its agents must open new sessions, and its
+/// sequence numbers jump ahead.
 fn next(row: &Cluster) -> Cluster {
     let mut cluster = row.clone();
     cluster.epoch = Epoch::new(cluster.epoch.get().saturating_add(EPOCH_STEP));
@@ -317,13 +323,14 @@ fn next(row: &Cluster) -> Cluster {
     cluster
 }
 
-/// Beyond every number that the cluster's points may have had in what is lost.
+/// Returns a sequence floor above every number that the cluster may have used in the lost history.
 pub(crate) fn floor_after(cluster: &Cluster) -> Sequence {
     let issued = cluster.sequence_floor.max(cluster.head.sequence).get();
     Sequence::new((issued / SEQUENCE_STEP).saturating_add(1).saturating_mul(SEQUENCE_STEP))
 }
 
-/// Coordinators of the old fleet must never take part again: they still have their certificates.
+/// Marks the old fleet's coordinators as removed. They still have valid certificates and must never
+/// rejoin.
 fn remove_old_nodes(
     state: &mut State,
     context: &Context<'_>,
@@ -347,7 +354,8 @@ fn remove_old_nodes(
 }
 
 impl State {
-    /// The same for a restore after which new points begin this many steps later than they would.
+    /// Returns a copy of the state whose sequence numbers, once restored, start `steps` steps later
+    /// than they otherwise would.
     #[must_use]
     pub fn with_later_points(&self, steps: u64) -> Self {
         let later = |row: &Cluster| {
@@ -359,28 +367,28 @@ impl State {
         Self { clusters: clusters.collect(), ..self.clone() }
     }
 
-    /// The restore under way.
+    /// Returns the snapshot restore in progress.
     #[must_use]
     pub fn restore(&self) -> Option<&Restore> {
         self.restore.as_ref()
     }
 
-    /// When the fleet was restored from a snapshot, as long as the finding of it stands. What is older
-    /// is as old as the snapshot was.
+    /// Returns the time of the last snapshot restore while its finding is open. Older data reflects
+    /// the time of the snapshot.
     #[must_use]
     pub fn restored_at(&self) -> Option<LogTime> {
         let findings = self.findings_of(Scope::Fleet).filter(|(key, _)| key.kind == RESTORED.name);
         findings.map(|(_, finding)| finding.since).max()
     }
 
-    /// Bundles that points need and no coordinator is known to have.
+    /// Returns the bundles that backups need and that have no known copy.
     #[must_use]
     pub fn absent_bundles(&self) -> BTreeSet<proto_types::BundleId> {
         self.bundles.iter().filter(|(_, row)| row.is_nowhere()).map(|(id, _)| *id).collect()
     }
 
-    /// How many of the bundles that a point needs no coordinator is known to have: with more than
-    /// none the point cannot be restored.
+    /// Counts a backup's bundles that have no known copy. The backup can be restored only if this
+    /// is zero.
     #[must_use]
     pub fn absent_of(&self, point: &crate::rows::PointRow) -> u64 {
         self.bundles_of(point).filter(|(_, row)| row.is_nowhere()).count() as u64

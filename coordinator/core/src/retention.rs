@@ -1,5 +1,8 @@
-//! Retention: which points stay. Policies promise clusters what is kept of them, by their labels; the
-//! rules say of each point why it stays; a log entry removes the others, and is decided again here.
+//! Retention: decides which backups are kept and which are pruned.
+//!
+//! Policies select clusters by their labels, and the rules give each kept backup a reason. The
+//! leader proposes pruning the rest, and the state machine evaluates the rules again when it
+//! applies that entry.
 
 mod admins;
 mod calendar;
@@ -32,32 +35,34 @@ pub use removal::{RemovePoints, Run};
 pub use rules::{Candidate, Reason, stay};
 pub use verdicts::Verdicts;
 
-/// From this level on points stand alone in an encoded state, and so can go.
+/// From this feature level, backup rows are encoded independently of their parents, so backups can
+/// be pruned.
 pub const RETENTION_LEVEL: Level = Level::new(7);
 
 /// From this level on, pruning requires verified backups, and open findings hold backups.
 pub const PROTECTION_LEVEL: Level = Level::new(8);
 
-/// What the state holds for retention.
+/// The retention settings in the replicated state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Retention {
-    /// `None` in a fleet that never had any.
+    /// The active policies, or `None` if none were ever set.
     pub(crate) in_force: Option<InForce>,
-    /// When an admin was last made something less; zero: never.
+    /// Time at which an admin was last demoted, or zero if that never happened.
     pub(crate) demoted: LogTime,
-    /// The first admin enrolled anew, so that his row does not tell any more that he is the first.
+    /// Whether the first admin has enrolled again, so that the row no longer identifies that admin
+    /// as the first.
     pub(crate) knows_founder: bool,
-    /// Acts that kept more of something and ended without being done. That part counts until they are `due`.
+    /// Withdrawn pending changes that would have kept more backups. They continue to keep those
+    /// backups until `due`.
     pub(crate) withdrawn: OrdMap<LogIndex, Arc<DelayedRow>>,
 }
 
-/// The policies that count.
+/// The active retention policies.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct InForce {
-    /// What they say.
     pub policies: Arc<Policies>,
-    /// Name of the admin who applied them; empty where the fleet was founded with them.
+    /// Name of the admin who applied the policies. Empty if the fleet was initialized with them.
     pub by: String,
-    /// Log time from which they count.
+    /// Log time at which the policies took effect.
     pub since: LogTime,
 }

@@ -1,5 +1,6 @@
-//! The rows of the replicated state. What each field means, who advances it and what may be
-//! assumed of it. Rows are plain data: the rules are in the modules that handle the commands.
+//! The row types of the replicated state.
+//!
+//! Rows are plain data. The command handlers enforce the rules.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -14,58 +15,56 @@ use proto_types::{
 use crate::agents::AgentVersion;
 use crate::outcome::Outcome;
 
-/// The public halves of a fleet's recovery key.
+/// The public parts of a fleet's recovery key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoveryPublicKey {
-    /// X25519, for HPKE.
+    /// The X25519 key, for HPKE.
     pub hpke: [u8; 32],
-    /// Ed25519.
+    /// The Ed25519 key.
     pub signing: [u8; 32],
 }
 
 impl RecoveryPublicKey {
-    /// The fingerprint that headers of key bundles and wraps name.
+    /// Returns the fingerprint that appears in the headers of key bundles and wrapped keys.
     #[must_use]
     pub fn fingerprint(&self) -> KeyFingerprint {
         KeyFingerprint::of_recovery_key(&self.hpke, &self.signing)
     }
 }
 
-/// The fleet. Written by `InitFleet`; its recovery key may be followed by another one.
+/// The fleet's identity. `InitFleet` creates it, and a rotation can replace its recovery key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Fleet {
-    /// Its identity.
     pub id: FleetId,
-    /// What people call it.
     pub name: String,
-    /// Log time of its creation.
+    /// Log time at which the fleet was created.
     pub created: LogTime,
-    /// Public halves of the recovery key that key bundles are sealed to.
+    /// The public recovery key with which key bundles are encrypted.
     pub recovery: RecoveryPublicKey,
-    /// How often its state was restored from a snapshot.
+    /// Number of times that the state was restored from a snapshot.
     pub generation: u32,
-    /// The restore that made this generation, if it is not the first.
+    /// The restore that started this generation, unless it is the first.
     pub restored_from: Option<LeaseId>,
 }
 
-/// A snapshot's state on its way into an empty fleet.
+/// A snapshot restore in progress.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Restore {
-    /// Its name. Bundles come in under it as under the lease of an upload.
+    /// The restore ID. It acts as the upload lease for the restore's bundles.
     pub id: LeaseId,
-    /// Where in the log it was begun.
+    /// Log index at which the restore started.
     pub index: LogIndex,
-    /// Log time of that.
+    /// Log time at which the restore started.
     pub begun: LogTime,
     /// SHA-256 of the whole encoded state.
     pub state_sha256: [u8; 32],
     /// Length of the whole encoded state.
     pub state_bytes: u64,
-    /// The coordinators of the fleet that the snapshot is of.
+    /// The coordinators of the snapshot's fleet.
     pub nodes: BTreeSet<NodeId>,
-    /// What has come, in order.
+    /// The chunks received so far, in order.
     pub pieces: imbl::Vector<Arc<[u8]>>,
-    /// Their bytes.
+    /// Total size of `pieces`.
     pub received: u64,
 }
 
@@ -75,17 +74,15 @@ impl fmt::Debug for Restore {
     }
 }
 
-/// Drawn by an agent when it starts; tells two agents of one cluster apart.
+/// An ID that an agent generates at startup, which distinguishes agent instances of one cluster.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct Instance([u8; 16]);
 
 impl Instance {
-    /// Wraps raw bytes.
     #[must_use]
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
-    /// The raw bytes.
     #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
@@ -104,40 +101,39 @@ impl fmt::Debug for Instance {
     }
 }
 
-/// The last committed point of a cluster.
+/// The latest committed backup of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Head {
-    /// Its number; 0 before the first point.
+    /// The sequence number, or 0 before the first backup.
     pub sequence: Sequence,
-    /// Its manifest; `None` before the first point.
+    /// The manifest, or `None` before the first backup.
     pub manifest: Option<BundleId>,
 }
 
 /// A workload cluster.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Cluster {
-    /// Its identity.
     pub id: ClusterId,
-    /// What people call it; unique in the fleet.
+    /// The cluster name, which is unique in the fleet.
     pub name: String,
-    /// The key that signs everything it sends.
+    /// The public key that verifies everything the cluster sends.
     pub signing_key: SigningPublicKey,
-    /// Labels that policies select by.
+    /// Labels that retention policies select on.
     pub labels: BTreeMap<String, String>,
-    /// UID of its `kube-system` namespace, where it is Kubernetes.
+    /// UID of the `kube-system` namespace, for a Kubernetes cluster.
     pub kube_system_uid: Option<String>,
-    /// Log time of its registration.
+    /// Log time of the registration.
     pub registered: LogTime,
-    /// The epoch that may commit; 0 before any agent acquired one. Only grows.
+    /// The active epoch, or 0 before any agent has acquired one. It never decreases.
     pub epoch: Epoch,
     /// The agent instance that holds the epoch.
     pub instance: Option<Instance>,
-    /// The last committed point; advanced by commits only.
+    /// The latest committed backup. Only commits advance it.
     pub head: Head,
-    /// How often the chain of keys was broken and begun anew.
+    /// The key lineage, which increases each time a new chain of keys starts.
     pub lineage: u32,
-    /// The next point's number is larger than this and the head's: numbers up to here may have been
-    /// given out before a restore.
+    /// Sequence numbers up to this value may have been used before a restore. The next backup's
+    /// number exceeds both this value and the head's.
     pub sequence_floor: Sequence,
     /// The newest backup when a user last cleared a finding that held backups, or 0. Item counts are
     /// not compared with those of earlier backups.
@@ -147,91 +143,91 @@ pub struct Cluster {
 }
 
 impl Cluster {
-    /// The number of the next point.
+    /// Returns the sequence number of the next backup.
     #[must_use]
     pub fn next_sequence(&self) -> Sequence {
         self.head.sequence.max(self.sequence_floor).next()
     }
 }
 
-/// Whether the content of one source is known to be complete.
+/// The backup status of one source.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Proof {
-    /// The source.
     pub source: String,
-    /// What its agent found.
+    /// The status that the agent reported.
     pub state: ProofState,
 }
 
-/// See [`Proof`]. Reasons never name items (K1).
+/// The status in a [`Proof`]. Reasons never contain item names (K1).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum ProofState {
-    /// Opened again and complete.
+    /// The source is complete, as confirmed by decrypting it again.
     Proved,
-    /// Kept, but nothing proves it.
+    /// The source was stored, but could not be confirmed as complete.
     Unproved {
-        /// Why not.
         reason: String,
     },
-    /// Proved wrong or incomplete.
+    /// The source was found to be wrong or incomplete.
     Failed {
-        /// What failed.
         reason: String,
     },
 }
 
-/// A recovery point. Never changes once it is committed (B3), but for its wraps.
+/// A committed backup. It is immutable except for its wrapped keys (B3).
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PointRow {
-    /// Whose.
     pub cluster: ClusterId,
-    /// Its number in the cluster, from 1.
+    /// Sequence number within the cluster, starting at 1.
     pub sequence: Sequence,
-    /// The point before it when it was committed, which may be gone; 0 for the first.
+    /// The preceding backup at commit time, which may have been pruned since. 0 for the first
+    /// backup.
     pub parent: Sequence,
-    /// Its manifest: that of the parent where the point is a statement.
+    /// The manifest. An unchanged backup uses its parent's manifest.
     pub manifest: BundleId,
-    /// The full manifest that this one is a delta against.
+    /// The full manifest on which an incremental manifest is based.
     pub base: Option<BundleId>,
-    /// The key bundle that opens everything.
+    /// The key bundle that decrypts the backup.
     pub key_bundle: BundleId,
-    /// The wraps of that key bundle: the one file that may be replaced, by wraps of the same bundle.
+    /// The key bundle's wrapped keys. This is the only file that may be replaced, and only for the
+    /// same key bundle.
     pub wraps: BundleId,
-    /// Bundles that the parent did not need, sorted. Like the next, it may name some that are gone.
+    /// Bundles that the parent did not need, sorted. Like `dropped`, it may list bundles that no
+    /// longer exist.
     pub added: Vec<BundleId>,
-    /// Bundles that only the parent needs, sorted.
+    /// Bundles that the parent needed and this backup does not, sorted.
     pub dropped: Vec<BundleId>,
-    /// All bundles needed to restore it: config bundles, manifest, base, key bundle and wraps.
+    /// All bundles required for a restore: config bundles, manifest, base manifest, key bundle and
+    /// wrapped keys.
     pub needs: OrdSet<BundleId>,
-    /// Log time of the commit. Never before that of the parent.
+    /// Log time of the commit. Never earlier than the parent's.
     pub committed: LogTime,
-    /// Where in the log it was committed.
+    /// Log index of the commit.
     pub index: LogIndex,
-    /// Whose log: the fleet's generation then.
+    /// The fleet's generation at the commit, which identifies the log that `index` refers to.
     pub generation: u32,
-    /// When the agent collected, by its own clock. May be anything.
+    /// Time at which the agent read the sources, by the agent's clock. It is not validated.
     pub taken: LogTime,
     /// The epoch of the agent.
     pub epoch: Epoch,
-    /// The cluster's lineage then.
+    /// The cluster's key lineage at the commit.
     pub lineage: u32,
-    /// The upload it came from, for telling an exact repeat of the commit.
+    /// The upload lease, used to recognize an exact repeat of the commit.
     pub lease: Option<LeaseId>,
-    /// Per source, whether the content is known to be complete; sorted by source.
+    /// The status of each source, sorted by source.
     pub proofs: Vec<Proof>,
     /// Number of restorable items.
     pub items: u64,
-    /// Bytes of all items in clear.
+    /// Total plaintext size of the items.
     pub logical_bytes: u64,
-    /// Bytes of the added bundles, one copy.
+    /// Size of one replica of the added bundles.
     pub stored_bytes_added: u64,
-    /// The cluster's signature over the [`proto_types::PointStatement`] that nothing changed;
-    /// such a point has no files of its own. Readers verify it.
+    /// For an unchanged backup, the cluster's signature over the [`proto_types::PointStatement`].
+    /// Such a backup has no files of its own. Readers verify the signature.
     pub statement: Option<[u8; 64]>,
 }
 
 impl PointRow {
-    /// Its place among all commits of the fleet: no two points share one.
+    /// Returns the backup's unique position among all commits of the fleet.
     #[must_use]
     pub const fn place(&self) -> (u32, LogIndex) {
         (self.generation, self.index)
@@ -242,69 +238,69 @@ impl PointRow {
         self.items == 0 || self.logical_bytes == 0
     }
 
-    /// Whether every source was proved. Only such points count as good; one without any source
-    /// proves nothing.
+    /// Returns whether the backup has at least one source and every source is complete. Only such
+    /// backups count as good.
     #[must_use]
     pub fn is_proved(&self) -> bool {
         !self.proofs.is_empty() && self.proofs.iter().all(|proof| proof.state == ProofState::Proved)
     }
 }
 
-/// What is known of a bundle since its commit; never changes.
+/// Immutable bundle metadata, recorded at commit time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleFacts {
-    /// Whose.
     pub cluster: ClusterId,
-    /// What it holds.
     pub kind: BundleKind,
     /// Length of the file.
     pub bytes: u64,
-    /// Config and manifest: the keys its blobs are sealed under. Key: the keys it holds. Sorted.
+    /// Sorted data key IDs: the keys that encrypt the blobs of a config bundle or manifest, or the
+    /// keys that a key bundle contains.
     pub dek_ids: Vec<DekId>,
-    /// Manifest: the one before. Key: the key bundle before. Wraps: the key bundle they open.
+    /// For a manifest or key bundle, the previous one. For wrapped keys, the key bundle that they
+    /// decrypt.
     pub predecessor: Option<BundleId>,
-    /// Manifest: the full one that it is a delta against.
+    /// For an incremental manifest, the full manifest on which it is based.
     pub base: Option<BundleId>,
-    /// Wraps: how many recovery keys of the fleet came before the one that they are sealed to.
+    /// For wrapped keys, the number of recovery keys that precede the one that encrypts them.
     pub recovery: u32,
 }
 
-/// A bundle that committed points need.
+/// A bundle that committed backups require.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct BundleRow {
-    /// What never changes.
+    /// The immutable metadata.
     pub facts: Arc<BundleFacts>,
-    /// Nodes that have it on stable storage, as of their last word.
+    /// Nodes that have the bundle on stable storage, according to their latest reports.
     pub holders: BTreeSet<NodeId>,
-    /// Number of points that need it.
+    /// Number of backups that require the bundle.
     pub points: u64,
-    /// The generation of its object, where it is in the bucket.
+    /// The generation of the bundle's object, if it is in the bucket.
     pub object: Option<LogIndex>,
-    /// Its bytes came in the log entry of its commit: a majority of the voters has them by Raft's own
-    /// rule, and which ones its `holders` will say. Until then (decision 0018).
+    /// Whether the bundle was inline in its commit's log entry, so that Raft guarantees a quorum
+    /// has it. Cleared once `holders` lists a quorum (decision 0018).
     pub in_log: bool,
 }
 
 impl BundleRow {
-    /// Whether no node and no bucket is known to have it.
+    /// Returns whether the bundle has no known copy on any node or in the bucket.
     #[must_use]
     pub fn is_nowhere(&self) -> bool {
         self.holders.is_empty() && self.object.is_none() && !self.in_log
     }
 }
 
-/// Where bundles are kept.
+/// The storage location of bundles.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub enum BundleHome {
     /// On the disks of the coordinators.
     #[default]
     Disks,
-    /// In the bucket that every coordinator's config names.
+    /// In the bucket that every coordinator is configured to use.
     Bucket,
 }
 
 impl BundleHome {
-    /// The word for people, metrics and JSON.
+    /// Returns the name used in messages, metrics and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -314,18 +310,18 @@ impl BundleHome {
     }
 }
 
-/// Where the bundles are, or are on their way to.
+/// The bundle storage location, and the state of any migration to it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Home {
-    /// Where bundles of new points go.
+    /// The location for the bundles of new backups.
     pub to: BundleHome,
-    /// Where in the log that was decided; 0 before anybody did.
+    /// Log index at which the location was set, or 0 if it never was.
     pub began: LogIndex,
-    /// The generation of what is copied to the bucket, or was the last time.
+    /// The object generation of the current or last migration to the bucket.
     pub copies: LogIndex,
-    /// Whether every bundle was found there, so that copies elsewhere may go.
+    /// Whether every bundle has reached the location, so that other copies may be deleted.
     pub settled: bool,
-    /// Where in the log any of this was changed last.
+    /// Log index of the last change to this row.
     pub changed: LogIndex,
 }
 
@@ -336,12 +332,12 @@ impl Default for Home {
     }
 }
 
-/// An object of the bucket that no committed point needs: on its way in, or on its way out.
+/// A bucket object that no committed backup needs, because it is being uploaded or awaits deletion.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObjectRow {
     /// Length of the bundle.
     pub bytes: u64,
-    /// The upload that it comes with; `None` when it is to be deleted.
+    /// The upload lease, or `None` if the object is to be deleted.
     pub lease: Option<LeaseId>,
     /// Set if retention released it. Its deletion then waits while a snapshot needs it.
     pub pruned: Option<PrunedObject>,
@@ -374,74 +370,72 @@ pub struct ManualSnapshot {
     pub saved: LogTime,
 }
 
-/// How a scheduled snapshot ended.
+/// The result of a scheduled snapshot.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct SnapshotRow {
-    /// When it was due, by the schedule.
+    /// The scheduled time.
     pub due: LogTime,
-    /// Log time when it was recorded.
+    /// Log time at which the result was recorded.
     pub ended: LogTime,
-    /// Where it was to be put: the target's URL, without anything secret.
+    /// The target's URL, without credentials.
     pub target: String,
-    /// Its name there; empty where it did not come so far.
+    /// The snapshot's name at the target, or empty if it failed before it had one.
     pub name: String,
-    /// The log index it is of.
+    /// Log index of the snapshot's state.
     pub index: LogIndex,
-    /// The term of its leader.
+    /// The leader's term.
     pub term: u64,
-    /// Its length.
     pub bytes: u64,
-    /// Milliseconds from its beginning until it was read back.
+    /// Milliseconds from the start until the snapshot was read back.
     pub took_ms: u64,
-    /// SHA-256 of the file, read back from the target; `None` where it is no good one.
+    /// SHA-256 hash of the file as read back from the target, or `None` if the snapshot failed.
     pub sha256: Option<[u8; 32]>,
-    /// Why it is no good one; else empty. Names no item (K1).
+    /// The error message, or empty on success. Never contains an item name (K1).
     pub problem: String,
 }
 
 impl SnapshotRow {
-    /// Whether it was read back from its target and found good.
+    /// Returns whether the snapshot was read back from its target and verified.
     #[must_use]
     pub const fn is_good(&self) -> bool {
         self.sha256.is_some()
     }
 }
 
-/// An upload under way. Live from the entry that opens it to the entry that ends it, whatever any
-/// clock says.
+/// An upload in progress. It is active from the log entry that opens it until the entry that ends
+/// it, regardless of any clock.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct UploadLease {
-    /// Whose.
     pub cluster: ClusterId,
     /// The agent's epoch.
     pub epoch: Epoch,
-    /// The point that the new one will follow; 0 before the first.
+    /// The preceding backup, or 0 for the first backup.
     pub parent: Sequence,
-    /// Where in the log it was opened.
+    /// Log index at which the lease was opened.
     pub index: LogIndex,
-    /// Milliseconds that each renewal gives.
+    /// Duration that each renewal grants.
     pub ttl_ms: u64,
-    /// From when on the leader may propose its end.
+    /// Time from which the leader may propose to end the lease.
     pub expires: LogTime,
-    /// What the parent needs; not deleted while the lease lives.
+    /// The parent's bundles, which are not deleted while the lease is active.
     pub pinned: OrdSet<BundleId>,
 }
 
-/// What a read lease is for.
+/// The purpose of a read lease.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ReadPurpose {
     /// A restore.
     Restore,
-    /// An export into a file.
+    /// An export to a file.
     Export,
-    /// A proof that the point opens.
+    /// A check that the backup can be decrypted.
     Drill,
-    /// A snapshot of the coordinators with its bundles.
+    /// A coordinator snapshot that includes bundles.
     Snapshot,
 }
 
 impl ReadPurpose {
-    /// The word for people, metrics and JSON.
+    /// Returns the name used in messages, metrics and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -453,126 +447,128 @@ impl ReadPurpose {
     }
 }
 
-/// A read under way. Live like an [`UploadLease`].
+/// A read in progress, with the same lifetime rules as an [`UploadLease`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ReadLease {
-    /// Whose point.
     pub cluster: ClusterId,
-    /// Which point.
+    /// The backup being read.
     pub sequence: Sequence,
-    /// What for.
     pub purpose: ReadPurpose,
-    /// Where in the log it was opened.
+    /// Log index at which the lease was opened.
     pub index: LogIndex,
-    /// Milliseconds that each renewal gives.
+    /// Duration that each renewal grants.
     pub ttl_ms: u64,
-    /// From when on the leader may propose its end.
+    /// Time from which the leader may propose to end the lease.
     pub expires: LogTime,
-    /// What the point needs; not deleted while the lease lives.
+    /// The backup's bundles, which are not deleted while the lease is active.
     pub pinned: OrdSet<BundleId>,
 }
 
-/// The results of a client's last writes.
+/// The cached results of a client's latest writes.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Session {
-    /// Log time of its last request.
+    /// Log time of the last request.
     pub last_used: LogTime,
-    /// The largest number whose result was dropped; it and all smaller ones are refused.
+    /// The highest request number whose result was evicted. Requests up to this number are
+    /// rejected.
     pub forgotten: u64,
-    /// Results by number; at most [`crate::limits::SESSION_RESULTS_MAX`].
+    /// Results by request number, at most [`crate::limits::SESSION_RESULTS_MAX`].
     pub results: OrdMap<u64, Outcome>,
 }
 
-/// A coordinator, as far as Raft does not know it. Removed ones stay for ever: an id is never
-/// given out twice.
+/// Coordinator metadata that Raft does not track. Rows of removed nodes are kept permanently, so
+/// that IDs are never reused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeRow {
-    /// Its id.
     pub id: NodeId,
-    /// What people call it; empty where a first member was removed.
+    /// The node name. Empty for a removed initial member.
     pub name: String,
-    /// `host:port` of its gRPC; empty where a first member was removed.
+    /// The gRPC address, as `host:port`. Empty for a removed initial member.
     pub address: String,
-    /// Whether it still belongs to the fleet.
+    /// Whether the node is still a member.
     pub state: NodeState,
-    /// Log time of that.
+    /// Log time at which the node entered this state.
     pub since: LogTime,
 }
 
-/// See [`NodeRow`].
+/// The membership state in a [`NodeRow`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum NodeState {
-    /// It may take part.
+    /// The node may participate.
     Admitted,
-    /// It may never take part again.
+    /// The node may never participate again.
     Removed,
 }
 
-/// That one node was made the only voter by force, after a majority was lost for good. Stays for
-/// ever: it tells this fleet from what its lost coordinators would make of it.
+/// A record of a forced recovery, which made one node the only voter after the quorum was
+/// permanently lost.
+///
+/// It is kept permanently, to distinguish this fleet's history from any that the lost coordinators
+/// might continue.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Recovery {
-    /// Counts from 1.
+    /// Consecutive number, starting at 1.
     pub number: u64,
-    /// The node.
+    /// The surviving node.
     pub node: NodeId,
-    /// Log time of it.
+    /// Log time of the recovery.
     pub at: LogTime,
-    /// Where in the log it stands.
+    /// Log index of the recovery.
     pub index: LogIndex,
-    /// Up to here the node knew its log to be committed; what lay between became so by force.
+    /// The last index that the node knew to be committed. The recovery forcibly committed the
+    /// entries after it.
     pub committed: LogIndex,
-    /// Nodes that were removed with it.
+    /// The nodes that the recovery removed.
     pub removed: BTreeSet<NodeId>,
-    /// The smallest node id given out from then on.
+    /// The lowest node ID assigned after the recovery.
     pub ids_from: NodeId,
-    /// The smallest epoch given out from then on.
+    /// The lowest epoch issued after the recovery.
     pub epochs_from: Epoch,
-    /// Needed bundles that nobody held after it.
+    /// Number of required bundles that had no copy after the recovery.
     pub lost_bundles: u64,
-    /// Recovery points that needed one of them.
+    /// Number of backups that required one of those bundles.
     pub lost_points: u64,
 }
 
-/// A change of voters under way.
+/// A voter change in progress.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Change {
-    /// The voters after it.
+    /// The voters after the change.
     pub voters: BTreeSet<NodeId>,
-    /// The node that is removed with it.
+    /// The node that the change removes from the fleet.
     pub remove: Option<NodeId>,
-    /// Where in the log it was begun.
+    /// Log index at which the change started.
     pub begun: LogIndex,
-    /// Whether every needed bundle was found on a majority of the new voters, so that it may reach
-    /// Raft. From then on commits need both majorities.
+    /// Whether every required bundle is on a quorum of the new voters, so that the change can
+    /// proceed to Raft. From then on, commits need both quorums.
     pub sealed: bool,
 }
 
-/// What the voters' clocks did (T1), as the leader heard them.
+/// A jump of the voters' clocks (T1), as observed by the leader.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Jump {
-    /// Milliseconds that their median lies after log time as elapsed time has it; negative: before.
+    /// Milliseconds by which the median clock is ahead of the log time expected from elapsed time.
+    /// Negative if it is behind.
     pub by_ms: i64,
-    /// Whether the elapsed time was known; else every coordinator had been stopped, and the jump is
-    /// against the last log time.
+    /// Whether the elapsed time was known. If not, every coordinator had been stopped, and the jump
+    /// is relative to the last log time.
     pub elapsed_known: bool,
     /// The nodes whose clocks disagree with log time.
     pub nodes: BTreeSet<NodeId>,
 }
 
-/// Time is frozen: retention and the end of leases and holds wait.
+/// The record of frozen time, during which pruning and the expiry of leases and holds are paused.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Freeze {
-    /// Log time when it was noticed.
+    /// Log time at which the jump was detected.
     pub since: LogTime,
-    /// Why.
     pub jump: Jump,
 }
 
-/// What a finding is about.
+/// The scope of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Scope {
-    /// The fleet as a whole.
+    /// The whole fleet.
     Fleet,
     /// One coordinator.
     Node(NodeId),
@@ -590,60 +586,59 @@ impl fmt::Display for Scope {
     }
 }
 
-/// Which finding: there is one per scope, kind and subject.
+/// Identifies a finding by scope, kind and subject.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct FindingKey {
-    /// What it is about.
     pub scope: Scope,
-    /// A stable word for the kind: lower-case letters, digits and hyphens.
+    /// Stable identifier of the kind, consisting of lowercase letters, digits and hyphens.
     pub kind: String,
-    /// Which one of that kind; may be empty. Never names an item (K1).
+    /// Distinguishes findings of the same kind, and may be empty. Never contains an item name (K1).
     pub subject: String,
 }
 
-/// Something a person should know.
+/// A problem or notice for users.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Finding {
-    /// How bad, as of the last time.
+    /// The severity with which the finding was last raised.
     pub severity: Severity,
     /// Log time when it was first raised.
     pub since: LogTime,
     /// Log time when it was last raised.
     pub last_seen: LogTime,
-    /// What is wrong.
+    /// Description of the problem.
     pub message: String,
-    /// What to do about it.
+    /// Suggested fix.
     pub remedy: String,
     /// Backups that it holds, oldest first. Read them with [`crate::State::held_by`].
     pub held: Vec<Sequence>,
 }
 
-/// The fleet's certificate authority. Written once, by `SetAuthority`.
+/// The fleet's CA. `SetAuthority` sets it once, and only rotations replace it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Authority {
-    /// The root's certificate, DER.
+    /// The DER-encoded root certificate.
     pub root_certificate: Vec<u8>,
-    /// The root's private key, sealed to the recovery key. Coordinators cannot open it.
+    /// The root's private key, encrypted with the recovery key. Coordinators cannot decrypt it.
     pub sealed_root_key: Vec<u8>,
 }
 
-/// A one-time token by which a coordinator joins; known by the SHA-256 of its secret.
+/// A one-time token with which a coordinator joins, identified by the SHA-256 hash of its secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JoinToken {
-    /// What the node will be called.
+    /// The new node's name.
     pub name: String,
-    /// `host:port` of its gRPC.
+    /// The node's gRPC address, as `host:port`.
     pub address: String,
-    /// Log time from which on it is refused.
+    /// Log time at which the token expires.
     pub expires: LogTime,
-    /// By whom it was redeemed.
+    /// Set once the token is redeemed.
     pub redeemed: Option<Redeemed>,
 }
 
-/// See [`JoinToken`].
+/// The node and key that redeemed a [`JoinToken`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Redeemed {
-    /// The id that was given out.
+    /// The assigned node ID.
     pub node: NodeId,
     /// SHA-256 of the public key that was certified.
     pub key: [u8; 32],

@@ -1,6 +1,8 @@
-//! Each request of a session happens at most once: its result is kept, and a repeat is answered
-//! from memory. What is older than the kept results is refused, never executed again. Refusals
-//! that time alone may heal are not kept: they changed nothing.
+//! Client sessions, which give requests at-most-once semantics.
+//!
+//! Each result is cached, and a duplicate request gets the cached result. A request that is older
+//! than the cache is rejected and never runs again. Retryable rejections are not cached, because
+//! they changed nothing.
 
 use proto_types::SessionId;
 
@@ -14,7 +16,7 @@ use crate::refusal::{Field, Limit, Refusal};
 use crate::state::State;
 use crate::time;
 
-/// Runs `execute` unless this request of the session was executed before.
+/// Runs `execute` unless this request of the session has already run.
 pub(crate) fn once(
     state: &mut State,
     context: &mut Context<'_>,
@@ -26,8 +28,8 @@ pub(crate) fn once(
         Ok(Some(outcome)) => outcome,
         Ok(None) => {
             let outcome = execute(state, context);
-            // It changed nothing, and the client sends it again under the same number until it
-            // goes through: a kept result would answer "not yet" for ever.
+            // The client retries with the same number until the request succeeds. A cached
+            // rejection would fail every retry.
             if outcome.refusal().is_some_and(|refusal| refusal.code().is_retryable()) {
                 return outcome;
             }
@@ -38,7 +40,7 @@ pub(crate) fn once(
     }
 }
 
-/// The result of an earlier execution, or `None` if there was none for certain.
+/// Returns the cached result, or `None` if the request has definitely not run.
 fn recall(
     state: &mut State,
     context: &Context<'_>,
@@ -49,8 +51,8 @@ fn recall(
         return Err(Refusal::InvalidField { field: Field::RequestNumber });
     }
     let Some(session) = state.sessions.get_mut(&id) else {
-        // Requests of a new session may overtake each other, but not by more than its window: a
-        // larger number belongs to a session that has expired.
+        // Requests of a new session may arrive out of order, but only within the cache window. A
+        // higher number belongs to an expired session.
         if number > SESSION_RESULTS_MAX as u64 {
             return Err(Refusal::SessionExpired { session: id, number });
         }
@@ -91,7 +93,7 @@ pub(crate) fn expire(
     time::require_flowing(state)?;
     let mut ended = 0;
     for id in &command.sessions {
-        // Asked again here: the session may have been used after the leader looked.
+        // Check again, because the session may have been used after the leader selected it.
         let due = state.sessions.get(id).is_some_and(|row| is_idle(row.last_used, context.now));
         if due && state.sessions.remove(id).is_some() {
             ended += 1;

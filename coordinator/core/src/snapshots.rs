@@ -1,5 +1,5 @@
-//! What is known of the scheduled snapshots: the last one, and the last good one. Whoever leads
-//! next goes on from there. Also decides which pruned objects stay in the bucket for a snapshot.
+//! Records the latest and the latest successful scheduled snapshot, so that a new leader can resume
+//! the schedule. Also decides which pruned objects stay in the bucket for a snapshot.
 
 use proto_types::{BundleId, ClusterId, LogIndex};
 
@@ -15,7 +15,8 @@ use crate::state::State;
 /// A manual snapshot that is this much newer than the last scheduled one replaces it: 30 days.
 const SCHEDULE_ABANDONED_MS: u64 = 30 * 24 * 60 * 60 * 1000;
 
-/// Records how a scheduled snapshot ended. One of before the last is not recorded again.
+/// Records the result of a scheduled snapshot. A result older than the last recorded one is
+/// ignored.
 pub(crate) fn record(
     state: &mut State,
     context: &Context<'_>,
@@ -30,7 +31,7 @@ pub(crate) fn record(
     if !valid {
         return Err(Refusal::InvalidField { field: Field::Snapshot });
     }
-    // What failed may be saved after all.
+    // A retry may replace a failed result for the same scheduled time.
     let is_new = |last: &Option<SnapshotRow>| {
         last.as_ref().is_none_or(|l| l.due < row.due || (l.due == row.due && !l.is_good()))
     };
@@ -92,13 +93,13 @@ impl State {
         pruned.filter(|(_, pruned)| pruned.cluster == *cluster).collect()
     }
 
-    /// The scheduled snapshot that ended last, good or not.
+    /// Returns the latest scheduled snapshot, whether or not it succeeded.
     #[must_use]
     pub fn last_snapshot(&self) -> Option<&SnapshotRow> {
         self.last_snapshot.as_ref()
     }
 
-    /// The last scheduled snapshot that was read back and found good.
+    /// Returns the latest scheduled snapshot that was read back and verified.
     #[must_use]
     pub fn last_good_snapshot(&self) -> Option<&SnapshotRow> {
         self.last_good_snapshot.as_ref()

@@ -1,6 +1,8 @@
-//! The replicated state: persistent ordered maps, so that a consistent snapshot is one cheap clone
-//! while writes go on. Fields are private to the crate; the modules that handle commands keep what
-//! holds between them, and everybody else asks.
+//! The replicated state.
+//!
+//! It consists of persistent ordered maps, so a consistent snapshot is a cheap clone and does not
+//! block writes. Fields are private to the crate: the command handlers maintain the invariants
+//! between them, and other crates use the query methods.
 
 use imbl::OrdMap;
 use proto_types::{
@@ -22,17 +24,17 @@ use crate::rows::{
 };
 use crate::succession::Succession;
 
-/// The state of the whole fleet. A clone shares its structure and costs next to nothing.
+/// The state of the whole fleet. Clones share structure and are cheap.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct State {
     /// `None` before `InitFleet`.
     pub(crate) fleet: Option<Arc<Fleet>>,
-    /// The largest log time seen.
+    /// The latest log time seen.
     pub(crate) time: LogTime,
     pub(crate) clusters: OrdMap<ClusterId, Arc<Cluster>>,
-    /// All points of all clusters; the head of a cluster is its last one.
+    /// All backups of all clusters. A cluster's last entry is its head.
     pub(crate) points: OrdMap<(ClusterId, Sequence), Arc<PointRow>>,
-    /// All bundles that points need, and no others.
+    /// Exactly the bundles that backups require.
     pub(crate) bundles: OrdMap<BundleId, Arc<BundleRow>>,
     pub(crate) uploads: OrdMap<LeaseId, UploadLease>,
     pub(crate) reads: OrdMap<LeaseId, ReadLease>,
@@ -41,137 +43,135 @@ pub struct State {
     pub(crate) nodes: OrdMap<NodeId, Arc<NodeRow>>,
     pub(crate) change: Option<Arc<Change>>,
     pub(crate) restore: Option<Restore>,
-    /// Forced recoveries, by number from 1.
+    /// Forced recoveries, numbered from 1.
     pub(crate) recoveries: OrdMap<u64, Arc<Recovery>>,
     pub(crate) home: Home,
-    /// Objects that no point needs, by generation.
+    /// Bucket objects that no backup needs, by generation and bundle ID.
     pub(crate) objects: OrdMap<(LogIndex, BundleId), ObjectRow>,
     pub(crate) last_snapshot: Option<SnapshotRow>,
     pub(crate) last_good_snapshot: Option<SnapshotRow>,
     /// The newest manual snapshot, until a scheduled one is newer.
     pub(crate) manual_snapshot: Option<ManualSnapshot>,
-    /// `None` in a fleet that has its certificates from elsewhere.
+    /// `None` if the fleet uses an external CA.
     pub(crate) authority: Option<Arc<Authority>>,
-    /// By the SHA-256 of the token's secret.
+    /// Keyed by the SHA-256 hash of the token's secret.
     pub(crate) join_tokens: OrdMap<[u8; 32], Arc<JoinToken>>,
-    /// The active level: no command above it is applied. Only grows.
+    /// The active feature level. Commands above it are rejected. It never decreases.
     pub(crate) level: Level,
-    /// Since the clocks jumped, until an admin confirms it.
+    /// Set from a clock jump until an admin confirms the time.
     pub(crate) freeze: Option<Arc<Freeze>>,
     pub(crate) audit: AuditLog,
     pub(crate) keys: KeyBook,
-    /// What was certified and what is void, of parties that enrolled, renewed or were revoked.
+    /// Certificate state of the principals that enrolled, renewed a certificate or were revoked.
     pub(crate) parties: OrdMap<PartyId, Arc<PartyRow>>,
-    /// By the SHA-256 of the token's secret.
+    /// Keyed by the SHA-256 hash of the token's secret.
     pub(crate) enrol_tokens: OrdMap<[u8; 32], Arc<EnrolToken>>,
-    /// Acts that wait, by where in the log they were requested.
+    /// Pending changes, by the log index of their request.
     pub(crate) acts: OrdMap<LogIndex, Arc<DelayedRow>>,
     pub(crate) act_delay: ActDelay,
-    /// By cluster and point; those that are over may be among them.
+    /// Holds by cluster and backup. May include expired holds.
     pub(crate) holds: OrdMap<(ClusterId, Sequence), Hold>,
-    /// Keys of deleted clusters, by the act that did it.
+    /// Key erasure records, by the ID of the change that deleted the cluster.
     pub(crate) erasures: OrdMap<LogIndex, Arc<Erasure>>,
-    /// Certificate authorities before the fleet's.
+    /// Former CAs and the state of a CA rotation.
     pub(crate) succession: Succession,
-    /// Agents that wait for approval, and those that were rejected.
+    /// Pending and rejected agent enrollments.
     pub(crate) waiting: OrdMap<ClusterId, Arc<PendingEnrolment>>,
     pub(crate) retention: Retention,
 }
 
 impl State {
-    /// The state before the first log entry.
+    /// Returns the state before the first log entry.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// The fleet, if it was created.
+    /// Returns the fleet, if it is initialized.
     #[must_use]
     pub fn fleet(&self) -> Option<&Fleet> {
         self.fleet.as_deref()
     }
 
-    /// The largest log time seen. Never decreases, also across snapshots.
+    /// Returns the latest log time seen. It never decreases, even across snapshots.
     #[must_use]
     pub fn log_time(&self) -> LogTime {
         self.time
     }
 
-    /// A cluster by its id.
+    /// Returns the cluster with this ID.
     #[must_use]
     pub fn cluster(&self, id: &ClusterId) -> Option<&Cluster> {
         self.clusters.get(id).map(AsRef::as_ref)
     }
 
-    /// A cluster by its name.
+    /// Returns the cluster with this name.
     #[must_use]
     pub fn cluster_named(&self, name: &str) -> Option<&Cluster> {
         self.clusters().find(|cluster| cluster.name == name)
     }
 
-    /// All clusters, by id.
+    /// Returns all clusters, ordered by ID.
     pub fn clusters(&self) -> impl Iterator<Item = &Cluster> {
         self.clusters.values().map(AsRef::as_ref)
     }
 
-    /// A recovery point.
+    /// Returns a backup.
     #[must_use]
     pub fn point(&self, cluster: &ClusterId, sequence: Sequence) -> Option<&PointRow> {
         self.points.get(&(*cluster, sequence)).map(AsRef::as_ref)
     }
 
-    /// The points of a cluster, oldest first.
+    /// Returns a cluster's backups, oldest first.
     pub fn points(&self, cluster: &ClusterId) -> impl DoubleEndedIterator<Item = &PointRow> {
         let first = (*cluster, Sequence::new(0));
         let last = (*cluster, Sequence::new(u64::MAX));
         self.points.range(first..=last).map(|(_, point)| point.as_ref())
     }
 
-    /// What is known of a bundle; `None` when no committed point needs it.
+    /// Returns a bundle's row, or `None` if no committed backup requires the bundle.
     #[must_use]
     pub fn bundle(&self, id: &BundleId) -> Option<&BundleRow> {
         self.bundles.get(id).map(Arc::as_ref)
     }
 
-    /// All bundles that committed points need, by id.
+    /// Returns all bundles that committed backups require, ordered by ID.
     pub fn bundles(&self) -> impl Iterator<Item = (&BundleId, &BundleRow)> {
         self.bundles.iter().map(|(id, row)| (id, row.as_ref()))
     }
 
-    /// The row of a bundle, to change it.
     pub(crate) fn bundle_mut(&mut self, id: &BundleId) -> Option<&mut BundleRow> {
         self.bundles.get_mut(id).map(Arc::make_mut)
     }
 
-    /// A live upload lease.
+    /// Returns an active upload lease.
     #[must_use]
     pub fn upload(&self, lease: &LeaseId) -> Option<&UploadLease> {
         self.uploads.get(lease)
     }
 
-    /// All live upload leases, by id.
+    /// Returns all active upload leases, ordered by ID.
     pub fn uploads(&self) -> impl Iterator<Item = (&LeaseId, &UploadLease)> {
         self.uploads.iter()
     }
 
-    /// A live read lease.
+    /// Returns an active read lease.
     #[must_use]
     pub fn read(&self, lease: &LeaseId) -> Option<&ReadLease> {
         self.reads.get(lease)
     }
 
-    /// All live read leases, by id.
+    /// Returns all active read leases, ordered by ID.
     pub fn reads(&self) -> impl Iterator<Item = (&LeaseId, &ReadLease)> {
         self.reads.iter()
     }
 
-    /// A client's session.
     #[must_use]
     pub fn session(&self, id: &SessionId) -> Option<&Session> {
         self.sessions.get(id)
     }
 
-    /// All findings that stand, by scope, kind and subject.
+    /// Returns all open findings, ordered by scope, kind and subject.
     pub fn findings(&self) -> impl Iterator<Item = (&FindingKey, &Finding)> {
         self.findings.iter().map(|(key, finding)| (key, finding.as_ref()))
     }

@@ -1,7 +1,8 @@
-//! Certificate authorities that follow each other. While one takes over from the one before, both are
-//! trusted; who showed a certificate of the new one is noted, so that people know when the old one may
-//! end. Whether a root was really named by the one before is for parties to check: they trust no
-//! coordinator in it.
+//! Rotation of the fleet's certificate authority (CA).
+//!
+//! Both CAs are trusted during a rotation. The state records which principals have presented a
+//! certificate from the new CA, so that admins know when the old CA can be ended. Principals verify
+//! for themselves that the old root certified the new one, and do not trust coordinators for this.
 
 use std::sync::Arc;
 
@@ -18,43 +19,43 @@ use crate::refusal::{Field, KeysProblem, Refusal};
 use crate::rows::{Authority, NodeState};
 use crate::state::State;
 
-/// Authorities that a fleet remembers: one every few months, for as long as a root lasts.
+/// Maximum number of former CAs, enough for a rotation every few months over a root's lifetime.
 const FORMER_MAX: usize = 64;
 
-/// See [`crate::KeysCommand::SucceedAuthority`]. The same one again answers the same.
+/// See [`crate::KeysCommand::SucceedAuthority`]. Idempotent.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SucceedAuthority {
-    /// The new root's certificate (DER); the present one where only the intermediate changes.
+    /// The new root certificate (DER), or the current one if only the intermediate changes.
     pub root_certificate: Vec<u8>,
-    /// The new root's key, certified by the present root (DER); empty where the root stays.
+    /// The new root's key, cross-signed by the current root (DER). Empty if the root is unchanged.
     pub link: Vec<u8>,
-    /// The new root's private key, sealed to the recovery key.
+    /// The new root's private key, encrypted with the recovery key.
     pub sealed_root_key: Vec<u8>,
 }
 
-/// An authority that another one followed.
+/// A CA that was replaced by a rotation.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FormerAuthority {
-    /// Its root's certificate (DER).
+    /// The root certificate (DER).
     pub root_certificate: Vec<u8>,
-    /// The root key of the next one, certified by this root (DER); empty where the root stayed.
+    /// The next CA's root key, cross-signed by this root (DER). Empty if the root was unchanged.
     pub link: Vec<u8>,
-    /// Log time of the succession.
+    /// Log time at which the rotation started.
     pub since: LogTime,
-    /// Whether nothing counts any more that it certified.
+    /// Whether this CA's certificates are no longer trusted.
     pub ended: bool,
 }
 
-/// All of it.
+/// The CA rotation state.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Succession {
-    /// Oldest first; only the last one may not have ended.
+    /// Former CAs, oldest first. Only the last one can still be trusted.
     pub(crate) former: Vector<Arc<FormerAuthority>>,
-    /// While it has not: who showed a certificate of the newest authority.
+    /// During a rotation, the principals that have presented a certificate from the newest CA.
     pub(crate) moved: OrdSet<PartyId>,
 }
 
-/// Lets another authority follow; both count from here on.
+/// Starts a CA rotation. Both CAs are trusted from now on.
 pub(crate) fn succeed(
     state: &mut State,
     context: &Context<'_>,
@@ -94,13 +95,13 @@ pub(crate) fn succeed(
     Ok(Outcome::KeysNoted { new: true })
 }
 
-/// A party showed a certificate of the newest authority.
+/// Records that a principal presented a certificate from the newest CA.
 pub(crate) fn show(state: &mut State, party: &PartyId) -> Result<Outcome, Refusal> {
     fleet::require(state)?;
     if !state.authority_overlaps() || state.succession.moved.contains(party) {
         return Ok(Outcome::KeysNoted { new: false });
     }
-    // Whoever is not known is nobody to wait for.
+    // The rotation does not wait for unknown principals, so do not record them.
     let is_known = match party {
         PartyId::Agent(cluster) => state.clusters.contains_key(cluster),
         PartyId::Coordinator(node) => !state.was_removed(*node),
@@ -113,8 +114,10 @@ pub(crate) fn show(state: &mut State, party: &PartyId) -> Result<Outcome, Refusa
     Ok(Outcome::KeysNoted { new: true })
 }
 
-/// What the authority before certified counts no more. Never while a coordinator needs it; `force`
-/// leaves agents and operators behind that have not come.
+/// Stops trusting the previous CA.
+///
+/// Always fails while a coordinator depends on that CA. With `force`, it locks out agents and users
+/// that have not migrated.
 pub(crate) fn end(
     state: &mut State,
     context: &Context<'_>,
@@ -142,38 +145,40 @@ pub(crate) fn end(
 }
 
 impl State {
-    /// The authorities before the fleet's, oldest first. Their number is that of the fleet's own, which
-    /// stands in the names of those that certify.
+    /// Returns the former CAs, oldest first. Their count is the current CA's number, which appears
+    /// in the names of issuers.
     pub fn former_authorities(&self) -> impl ExactSizeIterator<Item = &FormerAuthority> {
         self.succession.former.iter().map(AsRef::as_ref)
     }
 
-    /// The number of the fleet's authority; 0: it is the first one.
+    /// Returns the current CA's number, which is 0 for the first CA.
     #[must_use]
     pub fn authority_number(&self) -> u32 {
         u32::try_from(self.succession.former.len()).unwrap_or(u32::MAX)
     }
 
-    /// Certificates by authorities of a smaller number count no more.
+    /// Returns the lowest CA number whose certificates are trusted.
     #[must_use]
     pub fn least_authority(&self) -> u32 {
         self.authority_number() - u32::from(self.authority_overlaps())
     }
 
-    /// Whether the authority before the newest one still counts.
+    /// Returns whether the previous CA is still trusted.
     #[must_use]
     pub fn authority_overlaps(&self) -> bool {
         self.succession.former.last().is_some_and(|last| !last.ended)
     }
 
-    /// Whether a party showed a certificate of the newest authority since it overlaps.
+    /// Returns whether a principal has presented a certificate from the newest CA during this
+    /// rotation.
     #[must_use]
     pub fn has_moved(&self, party: &PartyId) -> bool {
         self.succession.moved.contains(party)
     }
 
-    /// Agents and operators that would be let in no more if the authority before ended now. Operators
-    /// are known once their certificates were renewed, or made by a token.
+    /// Returns the agents and users that would be locked out if the previous CA were ended now.
+    ///
+    /// A user is known only after enrolling with a token or renewing a certificate.
     pub fn left_behind(&self, now: LogTime) -> impl Iterator<Item = PartyId> {
         let agents = self.clusters.keys().map(|cluster| PartyId::Agent(*cluster));
         let agents = agents.filter(|party| !self.party(party).is_some_and(|row| row.is_revoked()));

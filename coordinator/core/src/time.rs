@@ -1,6 +1,8 @@
-//! Frozen time (invariant T1). When the voters' clocks jump against elapsed time nobody knows which
-//! is right: until an admin says so, nothing ends because of the time it is. Log time itself runs
-//! on by elapsed time, which the leader stamps.
+//! Freezes time-based expiry after a clock jump (invariant T1).
+//!
+//! If the voters' clocks jump relative to elapsed time, the correct time is unknown. Nothing
+//! expires until an admin confirms the time. Meanwhile, the leader continues to advance log time by
+//! elapsed time.
 
 use std::sync::Arc;
 
@@ -16,7 +18,7 @@ use crate::state::State;
 use crate::topic::Topic;
 use crate::{delayed, findings, fleet};
 
-/// Refuses while time is frozen: for every command by which something ends because of the time.
+/// Rejects the command while time is frozen. Every command that expires something must call this.
 pub(crate) fn require_flowing(state: &State) -> Result<(), Refusal> {
     if state.time_is_frozen() { Err(Refusal::TimeFrozen) } else { Ok(()) }
 }
@@ -34,8 +36,10 @@ pub(crate) fn freeze(
     Ok(Outcome::TimeFrozen { new: true })
 }
 
-/// Goes on from the entry's time. Leases and sessions count anew from there: the jump was not time
-/// in which their owners could have renewed them.
+/// Unfreezes time and resumes from the entry's time.
+///
+/// Lease and session timeouts restart, because their owners had no chance to renew them during the
+/// jump.
 pub(crate) fn confirm(state: &mut State, context: &mut Context<'_>) -> Outcome {
     let was_frozen = state.freeze.take().is_some();
     if was_frozen {
@@ -59,20 +63,20 @@ pub(crate) fn confirm(state: &mut State, context: &mut Context<'_>) -> Outcome {
 }
 
 impl State {
-    /// Whether nothing may end because of the time: retention, holds, leases, sessions. Refuse it
-    /// in `apply`, and do not propose it.
+    /// Returns whether pruning and the expiry of holds, leases and sessions are paused. If so, such
+    /// commands must not be proposed, and `apply` must reject them.
     #[must_use]
     pub const fn time_is_frozen(&self) -> bool {
         self.freeze.is_some()
     }
 
-    /// Why and since when time is frozen.
+    /// Returns the cause and start of the time freeze, if there is one.
     #[must_use]
     pub fn freeze(&self) -> Option<&Freeze> {
         self.freeze.as_deref()
     }
 
-    /// Whether the fleet's level knows frozen time.
+    /// Returns whether the feature level supports freezing time.
     #[must_use]
     pub fn can_freeze_time(&self) -> bool {
         self.level >= Level::new(2)
@@ -80,14 +84,14 @@ impl State {
 }
 
 impl Freeze {
-    /// Which finding stands while time is frozen.
+    /// Returns the finding that is open while time is frozen.
     #[must_use]
     pub fn topic() -> Topic {
         Topic::of_fleet(&CLOCK_JUMPED)
     }
 
-    /// Raises that finding. The leader does while time is frozen, so that it stands even when
-    /// somebody cleared it.
+    /// Builds the command that raises the finding. The leader proposes it while time is frozen, so
+    /// it reopens if a user clears it.
     #[must_use]
     pub fn raise(&self) -> RaiseFinding {
         Self::topic().raise(self.jump.message())
@@ -95,7 +99,7 @@ impl Freeze {
 }
 
 impl Jump {
-    /// What happened, for people.
+    /// Describes the jump for users.
     #[must_use]
     pub fn message(&self) -> String {
         let seconds = self.by_ms.unsigned_abs() / 1000;

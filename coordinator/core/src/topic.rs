@@ -1,4 +1,5 @@
-//! How coordinators speak of a finding: by its kind, which says how bad it is and what helps, and by whose it is.
+//! Builds the commands that raise and clear a finding from its kind, which defines the severity and
+//! remedy, and its scope.
 
 use proto_types::{ClusterId, FindingKind, NodeId, Sequence, Severity};
 
@@ -6,7 +7,7 @@ use crate::command::{ClearFinding, Command, RaiseFinding};
 use crate::rows::{Finding, FindingKey, Scope};
 use crate::state::State;
 
-/// What a finding is about. It is raised and cleared by this.
+/// Identifies one finding, and builds the commands to raise and clear it.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Topic {
     kind: &'static FindingKind,
@@ -14,44 +15,43 @@ pub struct Topic {
 }
 
 impl Topic {
-    /// One of this kind.
     #[must_use]
     pub fn new(kind: &'static FindingKind, scope: Scope, subject: impl ToString) -> Self {
         let (name, subject) = (kind.name.to_owned(), subject.to_string());
         Self { kind, key: FindingKey { scope, kind: name, subject } }
     }
 
-    /// The only one of its kind that the fleet can have.
+    /// Creates a handle for a fleet finding without a subject.
     #[must_use]
     pub fn of_fleet(kind: &'static FindingKind) -> Self {
         Self::new(kind, Scope::Fleet, "")
     }
 
-    /// The only one of its kind that a coordinator can have.
+    /// Creates a handle for a coordinator finding without a subject.
     #[must_use]
     pub fn of_node(kind: &'static FindingKind, node: NodeId) -> Self {
         Self::new(kind, Scope::Node(node), "")
     }
 
-    /// The only one of its kind that a cluster can have.
+    /// Creates a handle for a cluster finding without a subject.
     #[must_use]
     pub fn of_cluster(kind: &'static FindingKind, cluster: ClusterId) -> Self {
         Self::new(kind, Scope::Cluster(cluster), "")
     }
 
-    /// By what the state knows it.
+    /// Returns the finding's key in the state.
     #[must_use]
     pub const fn key(&self) -> &FindingKey {
         &self.key
     }
 
-    /// The finding, where it stands.
+    /// Returns the finding if it is open.
     #[must_use]
     pub fn standing<'s>(&self, state: &'s State) -> Option<&'s Finding> {
         state.findings.get(&self.key).map(AsRef::as_ref)
     }
 
-    /// Raises it, as bad and with the remedy that its kind has.
+    /// Builds the command that raises the finding, with its kind's severity and remedy.
     #[must_use]
     pub fn raise(&self, message: impl Into<String>) -> RaiseFinding {
         RaiseFinding {
@@ -63,20 +63,21 @@ impl Topic {
         }
     }
 
-    /// Raises it where it may be worse than usual, or less bad.
+    /// Builds the command that raises the finding with another severity, which its kind must allow.
     #[must_use]
     pub fn raise_as(&self, severity: Severity, message: impl Into<String>) -> RaiseFinding {
         debug_assert!(self.kind.can_be(severity), "{} is never {severity:?}", self.kind.name);
         RaiseFinding { severity, ..self.raise(message) }
     }
 
-    /// Clears it.
+    /// Builds the command that clears the finding.
     #[must_use]
     pub fn clear(&self) -> Command {
         Command::ClearFinding(ClearFinding { key: self.key.clone() })
     }
 
-    /// What has to be proposed so that it stands while it is due, and no longer. What stands keeps its words.
+    /// Returns the command, if any, that makes the finding open exactly while `due` is set. An open
+    /// finding keeps its text.
     #[must_use]
     pub fn settle(&self, state: &State, due: Option<RaiseFinding>) -> Option<Command> {
         match (due, self.standing(state)) {
@@ -88,13 +89,13 @@ impl Topic {
 }
 
 impl RaiseFinding {
-    /// The same with advice that knows more than that of its kind.
+    /// Replaces the kind's default remedy with a more specific one.
     #[must_use]
     pub fn with_remedy(self, remedy: impl Into<String>) -> Self {
         Self { remedy: remedy.into(), ..self }
     }
 
-    /// The same finding, holding these backups while it is open.
+    /// Sets the backups that the finding holds while it is open.
     pub(crate) fn holding(self, held: Vec<Sequence>) -> Self {
         Self { held, ..self }
     }

@@ -1,5 +1,7 @@
-//! What one log entry did to clusters, points, findings and holds: found by comparing the rows before
-//! and after it, so that no command has to remember to tell.
+//! Computes watch events for clusters, backups, findings and holds.
+//!
+//! Events come from comparing the rows before and after a log entry, so command handlers do not
+//! have to emit them.
 
 use std::sync::Arc;
 
@@ -12,41 +14,43 @@ use crate::holds::Hold;
 use crate::rows::{Cluster, Finding, FindingKey, PointRow, Scope};
 use crate::state::State;
 
-/// One thing that happened.
+/// One change to the watched rows.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Update {
-    /// Whose; `None`: of the fleet or a node. Of a deleted one, as it was last.
+    /// The affected cluster, or `None` for the fleet or a node. For a deleted cluster, this is its
+    /// last row.
     pub cluster: Option<Arc<Cluster>>,
-    /// What.
     pub what: Happened,
 }
 
-/// See [`Update`].
+/// The change in an [`Update`].
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Happened {
-    /// The cluster is new, or differs in more than its head.
+    /// The cluster is new, or changed in more than its head.
     Cluster {
-        /// As it was.
+        /// The previous row.
         before: Option<Arc<Cluster>>,
-        /// Whether what its agents have is void.
+        /// Whether the cluster's agent certificates are revoked.
         is_revoked: bool,
     },
-    /// The cluster is gone, with all that was of it.
+    /// The cluster and all of its data were deleted.
     ClusterDeleted,
-    /// A point was committed.
+    /// A backup was committed.
     Point(Arc<PointRow>),
-    /// Points went, oldest first.
+    /// Backups were pruned, oldest first.
     PointsRemoved(Vec<Sequence>),
-    /// A finding is new, or says something else.
+    /// A finding was opened or changed.
     Finding(FindingKey, Arc<Finding>),
-    /// A finding stands no more.
+    /// A finding was cleared.
     FindingCleared(FindingKey, Arc<Finding>),
-    /// A point is held, or held longer.
+    /// A hold was created or extended.
     Hold(Sequence, Hold),
 }
 
-/// Tells logs apart in which the same index may be another entry: a restored fleet begins its log anew,
-/// and a recovery by force loses its end.
+/// Identifies a log history, because the same index can refer to different entries in different
+/// histories.
+///
+/// A snapshot restore starts a new log, and a forced recovery may lose the end of the log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LogId {
     restore: Option<LeaseId>,
@@ -54,16 +58,17 @@ pub struct LogId {
 }
 
 impl LogId {
-    /// As a number that is never 0.
+    /// Returns the ID as a nonzero number.
     #[must_use]
     pub fn get(self) -> u64 {
-        // The end of the id is random, its beginning a time. Small enough for every reader of JSON.
+        // Use the random tail of the ID, not its timestamp prefix. The result is small enough for
+        // every JSON parser.
         let drawn = |id: LeaseId| id.as_bytes()[10..].iter().fold(0, |n, b| n << 8 | u64::from(*b));
         1 + self.restore.map_or(0, drawn) + self.recoveries
     }
 }
 
-/// The rows that are watched, as of one moment. Shares them with the state.
+/// A snapshot of the watched rows, which shares its structure with the state.
 #[derive(Debug, Clone)]
 pub struct Watched {
     log: LogId,
@@ -75,14 +80,14 @@ pub struct Watched {
 }
 
 impl State {
-    /// Which log this state came of.
+    /// Returns the ID of the log history that produced this state.
     #[must_use]
     pub fn log_id(&self) -> LogId {
         let restore = self.fleet().and_then(|fleet| fleet.restored_from);
         LogId { restore, recoveries: self.recoveries.len() as u64 }
     }
 
-    /// What [`Watched::updates`] compares with.
+    /// Returns the baseline for [`Watched::updates`].
     #[must_use]
     pub fn watched(&self) -> Watched {
         Watched {
@@ -101,15 +106,18 @@ fn is_revoked(parties: &OrdMap<PartyId, Arc<PartyRow>>, cluster: ClusterId) -> b
 }
 
 impl Watched {
-    /// What happened between these rows and those of `now`: clusters first. Takes time by what differs,
-    /// not by what there is. `None`: the log is another one, and nothing follows from what was known.
+    /// Returns the changes between this snapshot and `now`, cluster changes first. The cost depends
+    /// on the size of the difference, not of the state.
+    ///
+    /// Returns `None` if the log history differs, in which case the snapshot is not a valid
+    /// baseline.
     #[must_use]
     pub fn updates(&self, now: &State) -> Option<Vec<Update>> {
         if self.log != now.log_id() {
             return None;
         }
         let mut updates = self.of_clusters(now);
-        // What was of a deleted cluster is not told.
+        // Omit the events of a deleted cluster's backups, holds and findings.
         let of = |(cluster, what): (Option<ClusterId>, Happened)| match cluster {
             Some(id) => Some(Update { cluster: Some(now.clusters.get(&id)?.clone()), what }),
             None => Some(Update { cluster: None, what }),
@@ -160,7 +168,8 @@ impl Watched {
                 (DiffItem::Remove((cluster, sequence), _), _) => {
                     found.push((*cluster, Happened::PointsRemoved(vec![*sequence])));
                 }
-                // Other wraps, or another way to name the same bundles: it is the same point (B3).
+                // Replacing the wrapped keys, or listing the same bundles differently, does not
+                // change the backup (B3).
                 (DiffItem::Update { .. }, _) => {}
             }
         }

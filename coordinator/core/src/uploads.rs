@@ -1,5 +1,5 @@
-//! Uploads: a lease that pins what the new point's parent needs until the commit, the agent or the
-//! log ends it (B2).
+//! Upload leases, which pin the parent backup's bundles until the upload is committed, canceled or
+//! expired (B2).
 
 use imbl::OrdSet;
 use proto_types::{BundleId, Sequence};
@@ -31,7 +31,7 @@ pub(crate) fn open(
     if command.parent != head.sequence {
         return Err(Refusal::StaleHead {
             cluster: cluster.id,
-            // Saturating: the number is whatever somebody sent.
+            // Saturate, because the number is untrusted input.
             offered: Sequence::new(command.parent.get().saturating_add(1)),
             head: head.sequence,
         });

@@ -1,36 +1,36 @@
-//! Who votes. One set of nodes or, while Raft changes from one to another, two, of which each must
-//! agree.
+//! Raft voter sets and quorum checks, including joint consensus, in which two sets must each have a
+//! quorum.
 
 use std::collections::BTreeSet;
 
 use proto_types::NodeId;
 
-/// How many of `voters` nodes make a majority.
+/// Returns the quorum size for this number of voters.
 #[must_use]
 pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
 
-/// Sets of voters, each of which must agree.
+/// One or more sets of voters, each of which must have a quorum.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Voters {
     sets: Vec<BTreeSet<NodeId>>,
 }
 
 impl Voters {
-    /// One set.
+    /// Creates a configuration with one set.
     #[must_use]
     pub fn of(voters: BTreeSet<NodeId>) -> Self {
         Self { sets: vec![voters] }
     }
 
-    /// All of these sets.
+    /// Creates a joint configuration.
     #[must_use]
     pub fn joint(sets: impl IntoIterator<Item = BTreeSet<NodeId>>) -> Self {
         Self { sets: sets.into_iter().collect() }
     }
 
-    /// These and one more set.
+    /// Returns the configuration with one more set.
     #[must_use]
     pub fn and(&self, voters: &BTreeSet<NodeId>) -> Self {
         let mut sets = self.sets.clone();
@@ -40,13 +40,13 @@ impl Voters {
         Self { sets }
     }
 
-    /// Every node that votes in any of the sets.
+    /// Returns every node that votes in any of the sets.
     #[must_use]
     pub fn all(&self) -> BTreeSet<NodeId> {
         self.sets.iter().flatten().copied().collect()
     }
 
-    /// The one set; `None` while Raft changes from one to another.
+    /// Returns the only set, or `None` during joint consensus.
     #[must_use]
     pub fn settled(&self) -> Option<&BTreeSet<NodeId>> {
         match &self.sets[..] {
@@ -55,14 +55,14 @@ impl Voters {
         }
     }
 
-    /// Whether `nodes` are a majority of each set. Of no set nobody is.
+    /// Returns whether `nodes` form a quorum of each set. Returns `false` if there are no sets.
     #[must_use]
     pub fn have_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
         !self.sets.is_empty() && self.lacking(nodes).is_none()
     }
 
-    /// The first set of which `nodes` are no majority: how many of it there are, and how many
-    /// there must be.
+    /// For the first set in which `nodes` are not a quorum, returns the number present and the
+    /// number required.
     pub(crate) fn lacking(&self, nodes: &BTreeSet<NodeId>) -> Option<(usize, usize)> {
         self.sets
             .iter()

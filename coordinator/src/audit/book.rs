@@ -1,6 +1,9 @@
-//! The whole audit log as this node has it: the closed segments in files, the rest in the state. Read
-//! from its end, which the state knows, to its beginning: every segment says where the one before it
-//! ends, so that nothing is told of a file that any byte of was changed. Blocking.
+//! Reads and verifies this node's audit log. Closed segments are files; newer entries are in the
+//! replicated state.
+//!
+//! Verification runs backward from the hash in the state. Each segment records the final hash of
+//! its predecessor, so no entry is returned from a modified file. The I/O in this module is
+//! blocking.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -14,55 +17,52 @@ use storage::audit::AuditFiles;
 use storage::home::DataDir;
 use tokio::sync::Notify;
 
-/// Entries of a closed segment.
+/// Number of entries in a closed segment.
 pub(crate) const PER_SEGMENT: u64 = AUDIT_SEGMENT_ENTRIES as u64;
 
-/// Why a segment cannot be read.
+/// The reason why a segment cannot be read.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum Lack {
-    /// There is no such file.
     #[error("the file is missing")]
     Missing,
-    /// It is not what it was.
     #[error("the file is damaged or was modified: {0}")]
     Damaged(ChainError),
-    /// The disk says no.
     #[error("cannot read the file: {0}")]
     Io(io::Error),
 }
 
-/// A segment that cannot be read.
+/// An error that identifies an unreadable segment.
 #[derive(Debug, thiserror::Error)]
 #[error("audit log segment {segment} (entries {} to {}): {lack}", first(*segment), last(*segment))]
 pub(crate) struct Problem {
     pub(crate) segment: u64,
-    /// Where it must end.
+    /// The position and hash at which the segment must end.
     pub(crate) end: AuditHead,
     pub(crate) lack: Lack,
 }
 
-/// Number of the first entry of a segment.
+/// Returns the number of a segment's first entry.
 pub(crate) const fn first(segment: u64) -> u64 {
     segment * PER_SEGMENT + 1
 }
 
-/// Number of its last entry.
+/// Returns the number of a segment's last entry.
 pub(crate) const fn last(segment: u64) -> u64 {
     (segment + 1) * PER_SEGMENT
 }
 
-/// What a check of the whole log found.
+/// The result of verifying the whole log.
 #[derive(Debug)]
 pub(crate) struct Verdict {
-    /// The hash at the entry that was asked for; `None` where it cannot be vouched for.
+    /// The hash at the requested entry, or `None` if it cannot be verified.
     pub(crate) compared: Option<AuditHead>,
-    /// Segments read and found whole.
+    /// Number of segments that were read and found intact.
     pub(crate) segments: u64,
-    /// What is wrong, if anything: from there back nothing can be vouched for.
+    /// The newest unreadable segment, if any. Earlier entries cannot be verified.
     pub(crate) problem: Option<Problem>,
 }
 
-/// A file that was not what it should be and lies aside; somebody has to be told.
+/// A damaged segment file that was quarantined and must be reported.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Damage {
     pub(crate) segment: u64,
@@ -70,10 +70,10 @@ pub(crate) struct Damage {
     pub(crate) aside: PathBuf,
 }
 
-/// An entry with the hash over it and all before.
+/// An entry and the chain hash over it and all earlier entries.
 pub(crate) type Hashed = (AuditEntry, [u8; 32]);
 
-/// The audit log of this node. Clones are handles to the same.
+/// This node's audit log. Clones share the same state.
 #[derive(Debug, Clone)]
 pub(crate) struct Book {
     inner: Arc<Inner>,
@@ -83,9 +83,9 @@ pub(crate) struct Book {
 struct Inner {
     fleet: FleetId,
     files: AuditFiles,
-    /// Where segments end, as the chain says: once known, for ever true.
+    /// The verified end of each segment. These values never change once known.
     ends: Mutex<BTreeMap<u64, AuditHead>>,
-    /// SHA-256 of files that the chain vouched for: it need not be followed again through the same bytes.
+    /// SHA-256 of each verified file, so that identical bytes need no further chain verification.
     vouched: Mutex<BTreeMap<u64, [u8; 32]>>,
     damages: Mutex<Vec<Damage>>,
     doubted: Notify,
@@ -108,21 +108,23 @@ impl Book {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Writes a segment that left the state; durable when this returns. While the log is replayed its
-    /// file is mostly there already; another content than the log's own is put aside.
+    /// Durably writes a segment that was closed and removed from the state.
+    ///
+    /// During log replay the file usually exists already. If its content differs, it is quarantined
+    /// first.
     pub(crate) fn close(&self, segment: &Segment) -> io::Result<()> {
         let number = segment.number();
         let bytes = segment.encode();
         match self.inner.files.read(number) {
             Ok(Some(found)) if found == bytes => return Ok(()),
             Ok(Some(_)) => self.set_aside(number, "its content does not match the Raft log")?,
-            // What cannot be read is written anew.
+            // Rewrite a missing or unreadable file.
             Ok(None) | Err(_) => {}
         }
         self.inner.files.put(number, &bytes)
     }
 
-    /// Gives a segment's file another name, to be told of.
+    /// Quarantines a segment's file by renaming it, and queues a report.
     pub(crate) fn set_aside(&self, segment: u64, what: &str) -> io::Result<()> {
         let aside = self.inner.files.put_aside(segment)?;
         let damage = Damage { segment, what: what.to_owned(), aside };
@@ -136,35 +138,33 @@ impl Book {
         Ok(())
     }
 
-    /// Files that were put aside since this node started, and nobody was told of yet.
+    /// Returns the files that were quarantined since this node started and have not been reported
+    /// yet.
     pub(crate) fn damages(&self) -> Vec<Damage> {
         lock(&self.inner.damages).clone()
     }
 
-    /// Somebody was told of it.
+    /// Marks a quarantined file as reported.
     pub(crate) fn told(&self, damage: &Damage) {
         lock(&self.inner.damages).retain(|other| other != damage);
     }
 
-    /// Has every file read again soon: one was found that is not whole.
+    /// Requests that all files be verified again soon, because one was found damaged.
     pub(crate) fn doubt(&self) {
         self.inner.doubted.notify_one();
     }
 
-    /// Waits until somebody doubts.
+    /// Waits until a recheck is requested.
     pub(crate) async fn doubted(&self) {
         self.inner.doubted.notified().await;
     }
 
-    /// A segment's file as it lies there.
+    /// Returns a segment file's bytes without verifying them.
     pub(crate) fn raw(&self, segment: u64) -> io::Result<Option<Vec<u8>>> {
         self.inner.files.read(segment)
     }
 
-    /// Takes a segment from somebody else, if it is the one that ends there.
-    ///
-    /// # Errors
-    /// When it is not, or the disk says no.
+    /// Stores a segment from another source after verifying that it ends at `end`.
     pub(crate) fn take(&self, bytes: &[u8], end: AuditHead) -> Result<(), Lack> {
         let segment = Segment::decode(bytes, self.inner.fleet, end).map_err(Lack::Damaged)?;
         self.inner.files.put(segment.number(), bytes).map_err(Lack::Io)
@@ -184,7 +184,8 @@ impl Book {
         Ok(found)
     }
 
-    /// Where a closed segment ends: by the nearest later one that is known, and those between.
+    /// Returns the end of a closed segment by following the chain back from the nearest known later
+    /// segment.
     fn end_of(&self, base: AuditHead, segment: u64) -> Result<AuditHead, Problem> {
         let newest = base.number / PER_SEGMENT - 1;
         let known = lock(&self.inner.ends).range(segment..newest).next().map(|(n, end)| (*n, *end));
@@ -196,8 +197,8 @@ impl Book {
         Ok(end)
     }
 
-    /// Reads every closed segment that `is_known` does not vouch for, newest first, up to the first
-    /// that is not whole. Gives those read.
+    /// Verifies the closed segments for which `is_known` is false, newest first. Returns the
+    /// verified segments and the first error, at which it stops.
     pub(crate) fn check_files(
         &self,
         base: AuditHead,
@@ -217,7 +218,7 @@ impl Book {
         (read, None)
     }
 
-    /// Reads everything, and says the hash at one entry.
+    /// Verifies the whole log and reports the hash at entry `compare`.
     pub(crate) fn check(&self, log: &AuditLog, compare: u64) -> Verdict {
         let (read, problem) = self.check_files(log.base(), |_| false);
         let compared = match &problem {
@@ -246,12 +247,11 @@ impl Book {
         Some(entries.iter().take(steps).fold(start, |at, entry| at.link(entry)))
     }
 
-    /// Entries with a smaller number than `before`, newest first, of the state and of at most
-    /// `segments_max` files, until `each` says that it has enough. Gives the number from which to go
-    /// on, 0 at the beginning of the log.
+    /// Passes the entries numbered below `before` to `each`, newest first, until it returns
+    /// `false`. Reads the state and at most `segments_max` files.
     ///
-    /// # Errors
-    /// The first segment that is not whole; what `each` was given before is.
+    /// Returns the `before` value for the next call, or 0 at the beginning of the log. Fails at the
+    /// first damaged or missing segment; the entries passed until then are verified.
     pub(crate) fn backwards(
         &self,
         log: &AuditLog,
@@ -273,7 +273,7 @@ impl Book {
             }
         }
         for _ in 0..segments_max {
-            // `next` is the last that was told: the one before it is wanted.
+            // `next` is the last entry returned, so find the segment of the entry before it.
             let Some(segment) = next.checked_sub(2).map(|index| index / PER_SEGMENT) else {
                 return Ok(0);
             };
@@ -291,20 +291,14 @@ impl Book {
         Ok(if next <= 1 { 0 } else { next })
     }
 
-    /// The entries of a closed segment, oldest first.
-    ///
-    /// # Errors
-    /// When it is not whole.
+    /// Returns the verified entries of a closed segment, oldest first.
     pub(crate) fn entries_of(&self, base: AuditHead, segment: u64) -> Result<Vec<Hashed>, Problem> {
         let end = self.end_of(base, segment)?;
         let found = self.segment(segment, end)?;
         Ok(hashed(found.previous, &found.entries))
     }
 
-    /// The bytes of a closed segment, checked, and their SHA-256.
-    ///
-    /// # Errors
-    /// When it is not whole.
+    /// Returns the verified bytes of a closed segment and their SHA-256.
     pub(crate) fn bytes_of(
         &self,
         base: AuditHead,
@@ -324,7 +318,7 @@ impl Book {
     }
 }
 
-/// Entries that were checked already, each with its hash.
+/// Decodes already verified entries and pairs each with its chain hash.
 pub(crate) fn hashed(mut at: AuditHead, entries: &[Arc<[u8]>]) -> Vec<Hashed> {
     entries
         .iter()

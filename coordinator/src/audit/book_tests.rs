@@ -1,4 +1,4 @@
-//! A book of several segments on a disk that is tampered with.
+//! Tests for the audit store, with several segments on a simulated disk that the tests tamper with.
 
 use std::path::Path;
 
@@ -20,7 +20,8 @@ fn book(disk: &SimDisk) -> Book {
     Book::new(home.unwrap())
 }
 
-/// A state with so many entries, whose segments are in the book.
+/// Returns a state with the given number of audit entries, and writes its closed segments to the
+/// store.
 fn filled(book: &Book, entries: u64) -> State {
     let mut state = State::new();
     let voters = Voters::of([NodeId::new(1)].into());
@@ -65,7 +66,8 @@ fn audit_book_is_read_from_its_end_to_its_beginning() {
     let verdict = book.check(log, log.head().number);
     assert!(verdict.problem.is_none(), "{verdict:?}");
     assert_eq!((verdict.compared, verdict.segments), (Some(log.head()), 4));
-    // A hash at any entry, in the state or in a file, is that of whoever stopped there.
+    // The hash at any entry, in the state or in a file, equals the head of a log that ends at that
+    // entry.
     for number in [0, 1, 1023, 1024, 1025, 4096, 4097, 4106] {
         let other = filled(&super::tests::book(&SimDisk::new()), number);
         let expected = if number == 0 { AuditHead::first(FLEET) } else { other.audit().head() };
@@ -79,7 +81,7 @@ fn audit_book_is_read_from_its_end_to_its_beginning() {
     assert_eq!(numbers(&book, &state, 1026, 3), (vec![1025, 1024, 1023], 1023));
     assert_eq!(numbers(&book, &state, 3, 9), (vec![2, 1], 0));
     assert_eq!(numbers(&book, &state, 1, 9), (vec![], 0));
-    // No more than so many files at one time, and from there on.
+    // One call reads a limited number of files, and the next call resumes from there.
     let (found, next) = numbers(&book, &state, u64::MAX, 10_000);
     assert_eq!((found.len(), next), (10 + 2048, 2049));
     let (rest, next) = numbers(&book, &state, next, 10_000);
@@ -107,7 +109,7 @@ fn audit_tampering_is_found_and_only_the_true_segment_is_taken_back() {
         let problem = verdict.problem.expect("it is found");
         assert_eq!(problem.segment, segment);
         assert!(matches!(problem.lack, Lack::Damaged(_)), "{problem}");
-        // Nothing of it is told, and nothing of what is before it.
+        // No entry from the damaged segment or an earlier one is returned.
         let mut told = 0;
         let listed = book.backwards(log, u64::MAX, 9, |(entry, _)| {
             assert!(entry.number > last(segment));
@@ -117,7 +119,7 @@ fn audit_tampering_is_found_and_only_the_true_segment_is_taken_back() {
         assert_eq!(listed.unwrap_err().segment, segment);
         assert_eq!(told, log.head().number - last(segment));
         assert_eq!(book.check(log, last(segment) - 1).compared, None);
-        // Neither is what another node may have had changed.
+        // A modified copy from another node is also rejected.
         book.set_aside(segment, "changed").unwrap();
         assert_eq!(book.damages()[0].segment, segment);
         let good = other.raw(segment).unwrap().unwrap();
@@ -148,7 +150,7 @@ fn audit_segment_that_was_read_before_is_checked_again() {
     assert!(matches!(problem.lack, Lack::Damaged(_)), "{problem}");
 }
 
-/// A node that starts replays its log: what a segment should be, it writes again.
+/// Replaying the Raft log at startup rewrites a segment with its correct content.
 #[test]
 fn audit_replay_puts_a_changed_file_aside_and_writes_it_anew() {
     let disk = SimDisk::new();

@@ -1,6 +1,8 @@
-//! Looks after this node's part of the audit log: reads every segment when the node starts, when one
-//! is doubted, and again every few hours; brings what is missing or damaged from a peer; and tells
-//! people. What a peer sends is believed only where the chain says the same.
+//! Background verification and repair of this node's audit log segments.
+//!
+//! Every segment is verified at startup, on request and every few hours. Missing or damaged
+//! segments are fetched from a peer and reported as findings. A peer's copy is accepted only if it
+//! matches the hash chain.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -17,16 +19,16 @@ use crate::raft::RaftNode;
 use crate::service::core_request;
 use crate::telemetry;
 
-/// Between two looks at whether a segment is missing.
+/// Interval between checks for missing segments.
 const ROUND: Duration = Duration::from_secs(5);
-/// Every segment is read again after this time, like bundles: disks rot.
+/// Interval at which every segment is verified again, like bundles, to detect bit rot.
 const AGAIN_MS: u64 = 6 * 60 * 60 * 1000;
-/// Who does not give a segment in this time is passed over.
+/// Timeout for fetching a segment from one peer.
 const FETCH: Duration = Duration::from_secs(10);
-/// Rounds in which no peer had a segment before people are told: peers start one after the other.
+/// Number of failed repair rounds before a finding is raised, since peers may still be starting.
 const ROUNDS_IN_VAIN: u32 = 3;
 
-/// Keeps the log whole until dropped.
+/// Verifies and repairs the log until the future is dropped.
 pub(crate) async fn keep(env: &Env, raft: &RaftNode, peers: &Peers, book: &Book) {
     let mut keeper =
         Keeper { env, raft, peers, book, whole: BTreeSet::new(), since_ms: 0, in_vain: 0 };
@@ -46,7 +48,7 @@ struct Keeper<'a> {
     raft: &'a RaftNode,
     peers: &'a Peers,
     book: &'a Book,
-    /// Segments that were read and found whole, since the last time all of them were.
+    /// Segments found intact since the current full pass began.
     whole: BTreeSet<u64>,
     since_ms: u64,
     in_vain: u32,
@@ -64,7 +66,8 @@ impl Keeper<'_> {
         let mut lacks = None;
         let mut mended = BTreeSet::new();
         while let Some(problem) = self.check(state.audit().base()).await? {
-            // A disk that takes a good file and gives another is not asked for ever.
+            // Repair each segment once per round, so that a disk that corrupts writes cannot cause
+            // an endless loop.
             if !mended.insert(problem.segment) || !self.mend(&problem).await? {
                 lacks = Some(problem);
                 break;
@@ -73,7 +76,7 @@ impl Keeper<'_> {
         self.report(&state, lacks).await
     }
 
-    /// Reads what was not read yet; gives the first that is not whole.
+    /// Verifies the segments not yet checked in this pass, and returns the first error.
     async fn check(&mut self, base: AuditHead) -> Result<Option<Problem>, ApiError> {
         let (book, whole) = (self.book.clone(), self.whole.clone());
         let checked = move || book.check_files(base, |segment| whole.contains(&segment));
@@ -82,7 +85,7 @@ impl Keeper<'_> {
         Ok(problem)
     }
 
-    /// Whether the segment is there now.
+    /// Tries to fetch the segment from a peer, and returns whether it was repaired.
     async fn mend(&self, problem: &Problem) -> Result<bool, ApiError> {
         let (segment, end) = (problem.segment, problem.end);
         if let Lack::Damaged(_) | Lack::Io(_) = problem.lack {

@@ -1,6 +1,8 @@
-//! Refusals before anything reached the log: counted here, recorded at once where they are new, and
-//! then once a minute with how many there were. Who was refused has its answer already: recording
-//! holds up nobody, and a node that dies within the second takes what it had counted with it.
+//! Audit logging for requests that were refused before they reached the Raft log.
+//!
+//! The first refusal of a kind is recorded immediately, and repeats are recorded once a minute with
+//! a count. Recording happens after the response and never delays a client, so a crash loses the
+//! counts that are not yet recorded.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -15,9 +17,9 @@ use tokio::sync::Notify;
 use crate::raft::RaftNode;
 use crate::telemetry;
 
-/// Kinds of refusals counted at one time: a few per party with a certificate.
+/// Maximum number of refusal kinds tracked at once. Each principal with a certificate causes a few.
 const KINDS_MAX: usize = 1024;
-/// Between two looks at what is due.
+/// Interval between checks for refusals that are due.
 const ROUND: Duration = Duration::from_secs(1);
 
 type Kind = (Actor, String, Code);
@@ -26,11 +28,11 @@ type Kind = (Actor, String, Code);
 struct Counted {
     sender: Sender,
     count: u64,
-    /// Recorded not before.
+    /// Earliest time at which this kind is recorded again.
     due_ms: u64,
 }
 
-/// Refusals that this node said and has yet to record.
+/// Counts of the refusals that this node has returned but not yet recorded.
 #[derive(Debug, Default)]
 pub(crate) struct Refusals {
     kinds: Mutex<BTreeMap<Kind, Counted>>,
@@ -42,7 +44,7 @@ impl Refusals {
         self.kinds.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Counts one.
+    /// Counts one refusal.
     pub(crate) fn note(&self, sender: Sender, act: String, code: Code) {
         let mut kinds = self.lock();
         let kind = (sender.actor.clone(), act, code);
@@ -60,7 +62,7 @@ impl Refusals {
         self.new.notify_one();
     }
 
-    /// Takes what is to be recorded now, and forgets what has been quiet.
+    /// Takes the counts that are due for recording, and drops idle kinds.
     fn due(&self, now_ms: u64) -> Vec<(Kind, Sender, u64)> {
         let mut kinds = self.lock();
         kinds.retain(|_, row| row.count > 0 || now_ms < row.due_ms);
@@ -72,7 +74,7 @@ impl Refusals {
         .collect()
     }
 
-    /// It could not be recorded: soon again.
+    /// Restores a count that could not be recorded, so that it is retried soon.
     fn put_back(&self, kind: Kind, sender: Sender, count: u64, now_ms: u64) {
         let mut kinds = self.lock();
         let row = kinds.entry(kind).or_insert(Counted { sender, count: 0, due_ms: 0 });
@@ -81,10 +83,10 @@ impl Refusals {
     }
 }
 
-/// Records refusals until dropped.
+/// Records refusals until the future is dropped.
 pub(crate) async fn report(env: &Env, raft: &RaftNode, refusals: &Refusals) {
     loop {
-        // Either is a reason to look.
+        // Wake on a new kind of refusal or on the timeout.
         let _ = tokio::time::timeout(ROUND, refusals.new.notified()).await;
         if raft.local().state.level() < Level::new(2) {
             continue;
@@ -140,7 +142,7 @@ mod tests {
         note(2);
         assert_eq!(counts(&refusals, AUDIT_REFUSAL_MS - 1), [1], "another party does not wait");
         assert_eq!(counts(&refusals, AUDIT_REFUSAL_MS), [100_000]);
-        // What could not be recorded is not lost, and goes with what came meanwhile.
+        // A count that could not be recorded is merged with later refusals.
         let (kind, sender, count) = {
             note(1);
             refusals.due(2 * AUDIT_REFUSAL_MS).remove(0)
@@ -148,7 +150,7 @@ mod tests {
         note(1);
         refusals.put_back(kind, sender, count, 2 * AUDIT_REFUSAL_MS + 1);
         assert_eq!(counts(&refusals, 2 * AUDIT_REFUSAL_MS + 1), [2]);
-        // Who is quiet is forgotten.
+        // Idle kinds are dropped.
         assert_eq!(counts(&refusals, 9 * AUDIT_REFUSAL_MS), [0; 0]);
         assert!(refusals.lock().is_empty());
         for n in 0..3000_u32 {

@@ -1,4 +1,4 @@
-//! How long the certificates are valid that this coordinator gives out.
+//! Config for the lifetimes of the certificates that this coordinator issues.
 
 use std::time::Duration;
 
@@ -6,20 +6,20 @@ use proto::authority::default_life_ms;
 use proto::identity::Party;
 use serde::Deserialize;
 
-/// A shorter life leaves no time to renew it.
+/// Minimum lifetime. A shorter one leaves no time for renewal.
 const SECONDS_MIN: u64 = 6;
-/// Connections are made anew this often, so that each shows the certificate of now.
+/// Maximum connection age. Reconnecting makes each client present its current certificate.
 const CONNECTION_AGE_MAX: Duration = Duration::from_secs(3600);
 
-/// How long certificates are valid, in seconds. Never longer than the coordinators' authority.
+/// Certificate lifetimes, in seconds. A certificate never outlives the intermediate CA.
 #[derive(Debug, Clone, Copy, Default, Deserialize)]
 #[serde(deny_unknown_fields, default)]
 pub struct CertificatesConfig {
-    /// Of agents; 90 days if absent.
+    /// Lifetime of agent certificates. Defaults to 90 days.
     pub agent_seconds: Option<u64>,
-    /// Of operators; 90 days if absent.
+    /// Lifetime of user certificates. Defaults to 90 days.
     pub operator_seconds: Option<u64>,
-    /// Of coordinators; a year if absent.
+    /// Lifetime of coordinator certificates. Defaults to one year.
     pub coordinator_seconds: Option<u64>,
 }
 
@@ -39,7 +39,7 @@ impl CertificatesConfig {
         }
     }
 
-    /// How long a new certificate of this party is valid, in milliseconds.
+    /// Returns the lifetime of a new certificate for this principal, in milliseconds.
     #[must_use]
     pub fn life_ms(self, party: &Party) -> u64 {
         let seconds = match party {
@@ -50,7 +50,8 @@ impl CertificatesConfig {
         seconds.map_or_else(|| default_life_ms(party), |seconds| seconds.saturating_mul(1000))
     }
 
-    /// How old a connection may become: a fraction of what is left when a certificate renews.
+    /// Returns the maximum connection age, a fraction of the lifetime that remains when a
+    /// certificate is renewed.
     #[must_use]
     pub fn connection_age(self) -> Duration {
         let all = [self.agent_seconds, self.operator_seconds, self.coordinator_seconds];

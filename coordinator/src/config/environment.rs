@@ -1,19 +1,21 @@
-//! A config by environment, for containers: every key of the file as a variable, over what the file
-//! says or without one.
+//! Config overrides from environment variables, for containers. Variables override the config file
+//! or replace it entirely.
 //!
-//! `STRONGROOM_COORDINATOR_` and the key in capitals; `__` stands between a table and its key:
-//! `STRONGROOM_COORDINATOR_RAFT__HEARTBEAT_MS=100` is `heartbeat_ms = 100` in `[raft]`. A whole
-//! number, `true`, `false`, a list or a table is written as in TOML
-//! (`STRONGROOM_COORDINATOR_MEMBERS='[{id = 1, name = "one", address = "one:7401"}]'`), anything
-//! else is text as it stands; text that looks like a number stands in quotes. An empty variable is
-//! none. Secrets stay in files, which the keys name.
+//! A variable's name is `STRONGROOM_COORDINATOR_` followed by the key in uppercase, with `__`
+//! between a table and its key. For example, `STRONGROOM_COORDINATOR_RAFT__HEARTBEAT_MS=100` sets
+//! `heartbeat_ms = 100` in `[raft]`.
+//!
+//! Integers, booleans, lists and tables use TOML syntax (`STRONGROOM_COORDINATOR_MEMBERS='[{id = 1,
+//! name = "one", address = "one:7401"}]'`). Any other value is a literal string, and a string that
+//! looks like a number must be quoted. Empty variables are ignored. Secrets stay in files, which
+//! the keys name.
 
 use toml::{Table, Value};
 
-/// What the names of a coordinator's variables begin with.
+/// Prefix of the coordinator's environment variables.
 pub const PREFIX: &str = "STRONGROOM_COORDINATOR_";
 
-/// One key from the environment.
+/// A config key set by an environment variable.
 #[derive(Debug, PartialEq)]
 pub(super) struct Override {
     name: String,
@@ -21,7 +23,7 @@ pub(super) struct Override {
     value: Value,
 }
 
-/// Those of a coordinator among all variables.
+/// Extracts the coordinator's overrides from a list of environment variables.
 pub(super) fn overrides(variables: impl IntoIterator<Item = (String, String)>) -> Vec<Override> {
     let mut found: Vec<Override> = variables
         .into_iter()
@@ -32,12 +34,13 @@ pub(super) fn overrides(variables: impl IntoIterator<Item = (String, String)>) -
             Some(Override { path, value: value_of(&value), name })
         })
         .collect();
-    // A table before what is set in it.
+    // Sorting puts a table before the keys that are set in it.
     found.sort_by(|a, b| a.name.cmp(&b.name));
     found
 }
 
-/// Whether Kubernetes made this variable for a Service whose name begins with `strongroom`.
+/// Returns whether this is a service link variable, which Kubernetes injects for a Service whose
+/// name begins with `strongroom`.
 #[must_use]
 pub fn is_service_link(name: &str, value: &str) -> bool {
     let of_port = |rest: &str| {
@@ -55,13 +58,13 @@ pub fn is_service_link(name: &str, value: &str) -> bool {
 fn value_of(text: &str) -> Value {
     let parsed = toml::from_str::<Table>(&format!("value = {text}")).ok();
     match parsed.and_then(|mut table| table.remove("value").filter(|_| table.is_empty())) {
-        // Ids in hexadecimal may look like numbers with an exponent, and names like dates.
+        // Hexadecimal IDs can look like floats with an exponent, and names can look like dates.
         Some(Value::Float(_) | Value::Datetime(_)) | None => Value::String(text.to_owned()),
         Some(value) => value,
     }
 }
 
-/// Puts the overrides into a file's table.
+/// Merges the overrides into the config table.
 pub(super) fn apply(table: &mut Table, overrides: Vec<Override>) -> Result<(), Vec<String>> {
     let mut problems = Vec::new();
     for Override { name, path, value } in overrides {
@@ -86,7 +89,7 @@ fn put(table: &mut Table, path: &[String], value: Value) -> Option<()> {
     Some(())
 }
 
-/// Names of the variables, for an error that one of them may have caused.
+/// Lists the variable names for use in an error message.
 pub(super) fn names(overrides: &[Override]) -> String {
     overrides.iter().map(|found| found.name.as_str()).collect::<Vec<_>>().join(", ")
 }

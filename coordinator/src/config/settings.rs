@@ -1,5 +1,5 @@
-//! What is the same in every coordinator's config, and what a new coordinator takes over of it: the sections
-//! as they were written, with the files that they name.
+//! The config sections shared by all coordinators. A new coordinator inherits them as written,
+//! along with the files that they name.
 
 use std::path::Path;
 
@@ -7,7 +7,7 @@ use proto::ApiError;
 use proto::input_file::InputLimit;
 use proto_types::Code;
 
-/// Sections that are said once for the whole fleet.
+/// Sections that apply to the whole fleet.
 const SECTIONS: [&str; 9] = [
     "raft",
     "limits",
@@ -19,27 +19,27 @@ const SECTIONS: [&str; 9] = [
     "retention",
     "trial",
 ];
-/// Keys in them that name files.
+/// Keys in those sections whose values are file paths.
 const FILES: [&str; 2] = ["ca", "credentials"];
-/// Where a new coordinator has such files, beside its config.
+/// Directory, next to a new coordinator's config, that holds the inherited files.
 const DIRECTORY: &str = "settings";
-/// Longest file: some certificates.
+/// Maximum file size, enough for several certificates.
 const FILE_BYTES_MAX: usize = 256 << 10;
 const FILE_LIMIT: InputLimit = InputLimit::new(FILE_BYTES_MAX, "a file in shared settings");
 
-/// Sections of a config, as written, and the files that they name.
+/// The shared config sections as written, and the files that they name.
 #[derive(Debug, Clone, Default, PartialEq)]
 pub struct Settings {
     table: toml::Table,
     files: Vec<SettingsFile>,
 }
 
-/// A file that a section names.
+/// A file that a shared section names.
 #[derive(Clone, PartialEq, Eq)]
 pub struct SettingsFile {
-    /// Its path, relative to the config.
+    /// Path relative to the config file.
     pub path: String,
-    /// What is in it: credentials, maybe.
+    /// File contents, which may include credentials.
     pub content: Vec<u8>,
 }
 
@@ -53,17 +53,15 @@ fn refused(what: impl Into<String>) -> ApiError {
     ApiError::new(Code::InvalidConfig, what)
 }
 
-/// The sections of a config that are the fleet's.
+/// Returns the sections of a config that apply to the whole fleet.
 pub(super) fn sections_of(table: &toml::Table) -> toml::Table {
     let sections = table.iter().filter(|(name, _)| SECTIONS.contains(&name.as_str()));
     sections.map(|(name, section)| (name.clone(), section.clone())).collect()
 }
 
 impl Settings {
-    /// Those of a coordinator's config, or of a file that has some of its sections alone.
-    ///
-    /// # Errors
-    /// `INVALID_CONFIG` when it cannot be read, or has none of them.
+    /// Loads the shared sections from a full or partial coordinator config. Fails with
+    /// `INVALID_CONFIG` if the file is unreadable or has none of them.
     pub fn load(path: &Path) -> Result<Self, ApiError> {
         let bad = |what: String| refused(format!("{}: {what}", path.display()));
         let text = InputLimit::CONFIG.read_text(path).map_err(|error| bad(error.to_string()))?;
@@ -76,8 +74,8 @@ impl Settings {
         Ok(Self::read(sections, path.parent().unwrap_or(Path::new(""))))
     }
 
-    /// With the files that they name as they are now, relative to `directory`. One that cannot be read
-    /// keeps its place: whoever needs it says so.
+    /// Reads the files that the sections name, relative to `directory`. An unreadable file stays
+    /// referenced by its absolute path, and the code that needs it reports the error.
     pub(crate) fn read(mut table: toml::Table, directory: &Path) -> Self {
         let mut files = Vec::new();
         for (section, value) in &mut table {
@@ -99,10 +97,8 @@ impl Settings {
         Self { table, files }
     }
 
-    /// What a coordinator sent.
-    ///
-    /// # Errors
-    /// `INVALID_CONFIG` when it is no TOML, or names files that are not where they belong.
+    /// Parses settings received from a coordinator. Fails with `INVALID_CONFIG` on invalid TOML or
+    /// an unexpected file path.
     pub fn received(text: &str, files: Vec<SettingsFile>) -> Result<Self, ApiError> {
         let table: toml::Table = toml::from_str(text).map_err(|error| {
             refused(format!("invalid shared fleet settings: {}", error.message()))
@@ -122,7 +118,7 @@ impl Settings {
         }
     }
 
-    /// The same for a fleet that tries out the restore of one that runs, or for one that does not.
+    /// Adds or removes the section that marks the fleet as a trial restore of a running fleet.
     #[must_use]
     pub fn for_trial(mut self, is_trial: bool) -> Self {
         self.table.remove("trial");
@@ -133,19 +129,19 @@ impl Settings {
         self
     }
 
-    /// The sections as TOML.
+    /// Returns the sections as TOML.
     #[must_use]
     pub fn text(&self) -> String {
         self.table.to_string()
     }
 
-    /// The files that they name.
+    /// Returns the files that the sections name.
     #[must_use]
     pub fn files(&self) -> &[SettingsFile] {
         &self.files
     }
 
-    /// Names of the sections.
+    /// Returns the section names.
     #[must_use]
     pub fn sections(&self) -> Vec<String> {
         self.table.keys().cloned().collect()
@@ -185,7 +181,7 @@ mod tests {
             assert!(text.contains(part), "{part} in {text}");
         }
         assert_eq!(Settings::received(&text, settings.files().to_vec()).unwrap(), settings);
-        // A coordinator says what a new one writes to its disk.
+        // The sender chooses which files the new coordinator writes, so paths are validated.
         let stranger = SettingsFile { path: "../../etc/passwd".to_owned(), content: vec![] };
         assert!(Settings::received(&text, vec![stranger]).is_err());
         std::fs::write(&path, "node_id = 3\n").unwrap();

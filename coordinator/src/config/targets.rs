@@ -1,4 +1,5 @@
-//! `[bucket]` and `[snapshots]` of a coordinator's config: object stores, and what goes there when.
+//! The `[bucket]` and `[snapshots]` config sections: object stores for bundles and for scheduled
+//! snapshots.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -12,30 +13,33 @@ use storage::bucket::{Bucket, BucketSettings};
 
 use crate::scheduled::Schedule;
 
-/// `[bucket]`: where bundles are kept once an admin says `fleet bundles --to bucket`. The same
-/// bucket and prefix on every coordinator; no other fleet may use them.
+/// The `[bucket]` section: where bundles are stored after an admin runs
+/// `fleet bundles --to bucket`.
+///
+/// The bucket and prefix must be the same on every coordinator, and no other fleet may use them.
 #[derive(Debug, Clone, PartialEq, Eq, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub struct BucketConfig {
-    /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX` or `file:///DIRECTORY`
-    /// (one that all coordinators share).
+    /// `s3://BUCKET/PREFIX`, `gs://BUCKET/PREFIX`, `az://CONTAINER/PREFIX`, or `file:///DIRECTORY`
+    /// for a directory that all coordinators share.
     pub url: String,
-    /// Of a store that is not the provider's own, `https://HOST:PORT`.
+    /// Custom endpoint for a compatible store, as `https://HOST:PORT`.
     pub endpoint: Option<String>,
-    /// S3 only.
+    /// Region, for S3 only.
     pub region: Option<String>,
-    /// Whether the endpoint may be `http://`.
+    /// Whether the endpoint may use `http://`.
     #[serde(default)]
     pub allow_http: bool,
-    /// PEM file of certificates that the endpoint's may be signed by, besides the system's.
+    /// PEM file with CA certificates to trust for the endpoint, in addition to the system roots.
     pub ca: Option<PathBuf>,
-    /// File of lines `NAME=VALUE`, as `AWS_ACCESS_KEY_ID=…`; it may change while the coordinator runs.
-    /// Without it, the variables `AWS_*`, `GOOGLE_*` and `AZURE_*` of the environment.
+    /// File of `NAME=VALUE` lines, such as `AWS_ACCESS_KEY_ID=…`. It may change while the
+    /// coordinator runs. If unset, the environment variables `AWS_*`, `GOOGLE_*` and `AZURE_*` are
+    /// used.
     pub credentials: Option<PathBuf>,
 }
 
 impl BucketConfig {
-    /// As the files say now.
+    /// Builds the bucket settings from the current contents of the files.
     pub(crate) fn settings(&self) -> Result<BucketSettings, ApiError> {
         let refused = |text: String| ApiError::new(Code::InvalidConfig, text);
         let read = |limit: InputLimit, path: &Path| {
@@ -65,7 +69,7 @@ impl BucketConfig {
         })
     }
 
-    /// Opens it; asks nobody yet.
+    /// Opens the bucket without sending a request.
     pub(crate) fn open(&self, key: &str) -> Result<Bucket, ApiError> {
         Bucket::open(&self.settings()?, tokio::runtime::Handle::current())
             .map_err(|error| ApiError::new(Code::InvalidConfig, format!("{key}.{error}")))
@@ -91,8 +95,8 @@ impl BucketConfig {
     }
 }
 
-/// `[snapshots]`: snapshots of the coordinators by schedule, saved by whoever leads. The same on
-/// every coordinator.
+/// The `[snapshots]` section: scheduled coordinator snapshots, which the leader saves. It must be
+/// the same on every coordinator.
 #[derive(Debug, Clone, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(super) struct SnapshotsFile {
@@ -117,7 +121,7 @@ pub(super) struct SnapshotsFile {
     stale_after_hours: u64,
 }
 
-/// In place of a cron pattern: a fleet that had a schedule is to have none.
+/// Schedule value that turns off a fleet's scheduled snapshots.
 const NEVER: &str = "never";
 
 fn utc() -> String {
@@ -132,28 +136,26 @@ const fn stale_after_hours() -> u64 {
     48
 }
 
-/// Scheduled snapshots.
+/// Validated settings for scheduled snapshots.
 #[derive(Debug, Clone)]
 pub struct SnapshotsConfig {
-    /// When: a cron pattern of five fields in a time zone.
+    /// A five-field cron pattern with a time zone.
     pub schedule: Arc<Schedule>,
-    /// Where to.
+    /// Destination bucket or directory.
     pub to: BucketConfig,
-    /// Whether every bundle is put into it.
+    /// Whether a snapshot includes all bundles.
     pub include_bundles: bool,
-    /// So many good ones are kept, however old; at least 1.
+    /// Number of good snapshots to keep regardless of age. At least 1.
     pub keep_last: u32,
-    /// Those of so many days are kept besides; 0: none for that reason.
+    /// Snapshots from this many recent days are also kept. 0 disables this rule.
     pub keep_days: u32,
-    /// Without a good one for so long there is a finding, in hours.
+    /// Hours without a good snapshot after which a finding is raised.
     pub stale_after_hours: u64,
 }
 
 impl SnapshotsConfig {
-    /// The section of a config file, whatever else is in that, or missing.
-    ///
-    /// # Errors
-    /// `INVALID_CONFIG` when the file cannot be read, or has no such section, or a wrong one.
+    /// Loads only the `[snapshots]` section of a config file. Fails with `INVALID_CONFIG` if the
+    /// file is unreadable or the section is missing or invalid.
     pub(crate) fn load(path: &Path) -> Result<Self, ApiError> {
         #[derive(Deserialize)]
         struct Sections {
@@ -176,7 +178,7 @@ impl SnapshotsConfig {
     }
 }
 
-/// A year and a day: nobody waits longer for a snapshot, and no sum overflows.
+/// Upper bound of 366 days, which also prevents overflow.
 const STALE_HOURS_MAX: u64 = 366 * 24;
 
 impl SnapshotsFile {
@@ -205,7 +207,7 @@ impl SnapshotsFile {
         } else {
             to.check("snapshots", problems);
         }
-        // The key is `to` here.
+        // This section names the key `to`.
         for problem in &mut problems[before..] {
             *problem = problem.replacen("snapshots.url", "snapshots.to", 1);
         }

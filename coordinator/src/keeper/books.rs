@@ -1,6 +1,7 @@
-//! Brings the ledger to stable storage, now and then and at the end. What a power cut takes of it
-//! is found again by the walk over the bundle files at the next start, but for the times of scrubs
-//! and the claims of uploads: so this saves work, and no answer ever waits for it.
+//! Flushes the bundle ledger periodically and at shutdown.
+//!
+//! After a power failure, the startup scan of the bundle files recovers everything except scrub
+//! times and upload claims. Flushing therefore only saves work, and no response waits for it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -10,20 +11,20 @@ use storage::ledger::{Ledger, LedgerError};
 
 use super::Keeper;
 
-/// How much of the ledger a power cut may take: the next start scrubs again what was scrubbed in
-/// this time. An fdatasync as rarely as this disturbs no upload.
+/// Flush interval, which bounds the data lost in a power failure. Bundles scrubbed in that time are
+/// scrubbed again after the restart. An fdatasync this infrequent does not slow uploads.
 const FLUSH_EVERY: Duration = Duration::from_secs(30);
 
 impl Keeper {
-    /// Flushes for ever, until the ledger fails, which ends the node.
+    /// Flushes the ledger periodically. A ledger failure stops the node.
     pub(super) async fn keep_books(&self) {
         let Err(error) = flush_regularly(&self.inner.env, &self.inner.ledger).await;
-        // Has the node end; there is nobody to answer.
+        // This stops the node. There is no caller to return the error to.
         let _ = self.inner.noted::<()>(Err(error));
         std::future::pending::<()>().await;
     }
 
-    /// The last flush, when nothing is written any more.
+    /// Flushes the ledger for the last time, after all writes have stopped.
     pub(crate) async fn close_books(&self) {
         if let Err(error) = flush(&self.inner.env, &self.inner.ledger).await {
             tracing::warn!(
@@ -46,7 +47,7 @@ async fn flush_regularly(
 
 async fn flush(env: &Env, ledger: &Arc<dyn Ledger>) -> Result<(), LedgerError> {
     let ledger = ledger.clone();
-    // A panic of sled's is its bug, and this flush's loss alone.
+    // A panic in sled loses only this flush.
     env.blocking("flush-ledger", move || ledger.flush()).await.unwrap_or(Ok(()))
 }
 
@@ -66,8 +67,8 @@ mod tests {
         ledger.put_bundle(&first, row).unwrap();
         let env = Env::system();
         let flushing = flush_regularly(&env, &ledger);
-        // The clock is the test's: it jumps to whoever wakes next. Between two flushes, so that none
-        // is under way when this ends.
+        // The paused clock jumps to the next timer. Stop between two flushes, so that none is in
+        // progress.
         tokio::time::timeout(FLUSH_EVERY * 3 / 2, flushing).await.unwrap_err();
         ledger.put_bundle(&second, row).unwrap();
         memory.lose_unflushed();

@@ -1,8 +1,8 @@
-//! Bundles in the bucket, as any coordinator uses it: takes uploads into it, says what is there
-//! for a commit, reads from it. Only the leader deletes there (`home`).
+//! Bucket operations that any coordinator performs: uploading bundles, verifying them for a commit,
+//! and reading them. Garbage collection in the bucket is left to the leader.
 //!
-//! An object counts only after this node has read it back whole, whatever the store said when it
-//! took it (invariant B1).
+//! An object counts as stored only after this node has read it back intact, regardless of the
+//! store's response to the write (invariant B1).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,21 +19,21 @@ use super::{Inner, Keeper, Pieces, Receiving, Upload, lock, marker, store_error}
 use crate::service::core_request;
 use crate::telemetry;
 
-/// An object found whole this long ago counts as whole: nothing is ever written under its name
-/// again, so that only rot is left, which the scrub looks for.
+/// How long a verification stays valid. An object name is never rewritten, so only bit rot can
+/// damage it, and the scrub detects that.
 const OBJECT_VERIFIED_MS: u64 = 600_000;
-/// So many of them are remembered before the old ones are forgotten.
+/// Number of cached verifications at which expired ones are evicted.
 const OBJECTS_VERIFIED_MAX: usize = 4096;
-/// An object that is not there is looked for again, before it is called lost.
+/// Number of attempts to find a missing object before it is declared lost.
 const LOOKS: u32 = 3;
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
-/// Pieces on their way between the bucket and the disk.
+/// Number of chunks buffered between the bucket and the disk.
 const PIECES_IN_FLIGHT: usize = 4;
 const PIECE_BYTES: usize = 1 << 20;
 
 impl Inner {
-    /// The objects of one generation.
+    /// Returns the bucket store for one generation.
     pub(super) fn objects(&self, generation: LogIndex) -> Result<BucketBundleStore, ApiError> {
         self.bucket.as_ref().map(|bucket| bucket.of(generation)).ok_or_else(|| {
             ApiError::new(
@@ -48,8 +48,8 @@ impl Inner {
         })
     }
 
-    /// Finds the fleet's mark in this node's bucket: without it, nothing that is not there is lost,
-    /// and nothing goes there.
+    /// Checks that this node's bucket has the fleet's marker. Without it, a missing object does not
+    /// count as lost, and nothing is written.
     pub(super) fn find_mark(&self) -> Result<(), ApiError> {
         let state = self.raft.local().state;
         let nobodys = || ApiError::new(Code::Unavailable, "the fleet is not initialized yet");
@@ -78,7 +78,7 @@ impl Inner {
     }
 }
 
-/// What a look at an object found.
+/// The result of verifying an object.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) enum Found {
     Whole,
@@ -86,8 +86,10 @@ pub(super) enum Found {
     Nothing,
 }
 
-/// Reads an object once, and once more before it is put aside: the way from the store may garble
-/// bytes, and this may be the only copy. It is damaged whether or not it can be put aside.
+/// Verifies an object and quarantines it if it is damaged.
+///
+/// A failed read is repeated first, because the network may corrupt bytes and this may be the only
+/// copy. The object is reported as damaged even if it cannot be quarantined.
 pub(super) fn look_at(
     store: &BucketBundleStore,
     find_mark: impl FnOnce() -> Result<(), ApiError>,
@@ -102,13 +104,13 @@ pub(super) fn look_at(
         Ok(()) => return Ok(Found::Whole),
         Err(BundleError::Damaged { found, .. }) => Some(found),
         Err(BundleError::NotFound { .. }) => {
-            // Another store, or a directory without its share, has no object at all.
+            // The wrong store, or a directory whose share is not mounted, has no objects at all.
             find_mark()?;
             None
         }
         Err(error) => return Err(store_error(error)),
     };
-    // One that somebody put aside though it is whole.
+    // Recover an intact object that was quarantined by mistake.
     if store.bring_back(bundle).map_err(store_error)? {
         return Ok(Found::Whole);
     }
@@ -132,25 +134,25 @@ pub(super) fn look_at(
     }
 }
 
-/// Whether a commit or a live upload has this object, in a state that is at least as new as when
-/// the object was written.
+/// Returns whether a commit or a live upload references this object. `state` must be at least as
+/// recent as the object's write.
 fn is_wanted(state: &State, bundle: &BundleId, generation: LogIndex) -> bool {
     state.is_announced(generation, bundle)
         || state.bundle(bundle).is_some_and(|row| row.object == Some(generation))
 }
 
 impl Keeper {
-    /// Whether bundles of new points go to the bucket.
+    /// Returns whether the bundles of new backups are stored in the bucket.
     pub(crate) fn goes_to_bucket(&self) -> bool {
         self.inner.raft.local().state.home().to == BundleHome::Bucket
     }
 
-    /// The bucket's URL, where this node has one.
+    /// Returns the bucket's URL, if this node has a bucket.
     pub(crate) fn bucket_url(&self) -> Option<String> {
         self.inner.bucket.as_ref().map(|bucket| bucket.bucket().to_string())
     }
 
-    /// Takes a bundle into the bucket: announced in the log, written, read back.
+    /// Stores a bundle in the bucket: announces it in the log, writes it and reads it back.
     pub(super) async fn upload_object(
         &self,
         upload: Upload,
@@ -199,11 +201,13 @@ impl Keeper {
         Ok(())
     }
 
-    /// Whether an announced object that was written, or perhaps written, is wanted. Where its upload
-    /// ended meanwhile, whoever deletes what that left may have been here before the object was: it
-    /// is deleted once more. Its name is never used again.
+    /// Returns whether an announced object that may have been written is still referenced, and
+    /// deletes it otherwise.
+    ///
+    /// If the upload ended in the meantime, its cleanup may have run before the object existed.
+    /// Deleting is safe because the name is never reused.
     pub(super) async fn settle_object(&self, upload: Upload) -> Result<bool, ApiError> {
-        // A state of before the write would not know of the end.
+        // A state from before the write might not show that the upload has ended.
         let state = self.inner.raft.read().await?.state;
         let is_wanted = is_wanted(&state, &upload.bundle, upload.lease_index);
         if !is_wanted {
@@ -225,7 +229,8 @@ impl Keeper {
         .await
     }
 
-    /// How much of a bundle is in the bucket or on its way there through this node.
+    /// Returns how many bytes of a bundle are in the bucket or buffered on this node, and whether
+    /// it is complete.
     pub(crate) async fn object_offset(
         &self,
         bundle: BundleId,
@@ -243,8 +248,8 @@ impl Keeper {
         .await
     }
 
-    /// The header of a bundle that an upload put into the bucket, after the whole object was read
-    /// back by this node; `None` where there is no good one.
+    /// Reads an uploaded object back in full and returns its header, or `None` if there is no
+    /// intact object.
     pub(crate) async fn uploaded_object(
         &self,
         bundle: BundleId,
@@ -262,8 +267,8 @@ impl Keeper {
         .await
     }
 
-    /// Whether an object is there and whole. A damaged one is put aside. An error says that nobody
-    /// knows: the store did not answer, or is not the fleet's.
+    /// Returns whether an object exists and is intact, and quarantines a damaged one. An error
+    /// means that the result is unknown: the store did not respond or is not the fleet's.
     pub(super) async fn verify_object(
         &self,
         bundle: BundleId,
@@ -283,7 +288,7 @@ impl Keeper {
                 }
                 Found::Nothing if look < LOOKS => tokio::time::sleep(LOOK_PAUSE).await,
                 Found::Damaged | Found::Nothing => {
-                    // A copy of the bucket lacks what came later.
+                    // A stale copy of the bucket would lack newer objects.
                     self.confirm_bucket().await?;
                     return Ok(false);
                 }
@@ -292,8 +297,8 @@ impl Keeper {
         Ok(false)
     }
 
-    /// Makes sure that the object of a committed bundle is whole, and gives its length. A lost one
-    /// is reported to the fleet.
+    /// Verifies the object of a committed bundle and returns its size. A lost object is recorded in
+    /// the replicated state.
     pub(super) async fn whole_object(
         &self,
         bundle: BundleId,
@@ -312,7 +317,7 @@ impl Keeper {
         ))
     }
 
-    /// Tells the fleet that an object is gone or damaged.
+    /// Records in the replicated state that an object is missing or damaged.
     pub(super) async fn report_lost_object(
         &self,
         bundle: BundleId,
@@ -334,7 +339,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Brings a bundle from the bucket to this node's disk.
+    /// Downloads a bundle from the bucket to this node's disk.
     pub(super) async fn fetch_object(
         &self,
         receiving: &Arc<Receiving>,
@@ -347,7 +352,7 @@ impl Keeper {
         self.inner.env.spawn.blocking(
             "fetch-object",
             Box::new(move || {
-                // Nobody may wait for the rest any more.
+                // The receiver may have been dropped.
                 let _ = send_pieces(&inner, bundle, generation, bytes, &sender);
             }),
         );
@@ -382,7 +387,7 @@ fn send_pieces(
     };
     let mut at = 0;
     while at < bytes {
-        // As large as one request may be, in pieces as the disk takes them.
+        // Read the largest range that one request allows, and split it into chunks for the disk.
         match store.read_range(&bundle, at, storage::bucket::PART_BYTES).map_err(store_error) {
             Ok(part) if part.is_empty() => return Ok(()),
             Ok(part) => {
@@ -410,7 +415,8 @@ mod tests {
 
     const FLEET: FleetId = FleetId::from_bytes([1; 16]);
 
-    /// A store whose next requests end so, and the way to it on which all goes well.
+    /// Returns a store whose next requests have the given results, and a fault-free handle to the
+    /// same objects.
     fn store(fates: &Arc<Mutex<Vec<Fate>>>) -> (BucketBundleStore, BucketBundleStore) {
         let fates = fates.clone();
         let next = move || lock(&fates).pop().unwrap_or(Fate::Answered);
@@ -442,11 +448,12 @@ mod tests {
         for (fates, expected) in [
             (vec![], Found::Whole),
             (vec![garbled], Found::Whole),
-            // Found good while it is copied aside,
+            // Found intact while being copied to quarantine.
             (vec![garbled, garbled], Found::Whole),
-            // or before it would be deleted for its garbled copy.
+            // Found intact just before it would be deleted in favor of its corrupted copy.
             (vec![garbled, garbled, good, garbled], Found::Whole),
-            // Bad whenever it is read, and no copy is taken or read back: it waits for a better look.
+            // Corrupted on every read, and the quarantine copy cannot be written or read back, so
+            // the object stays in place.
             (vec![garbled, garbled, good, garbled, Fate::Refused], Found::Damaged),
             (vec![garbled, garbled, good, garbled, good, garbled, garbled], Found::Damaged),
         ] {
@@ -457,7 +464,7 @@ mod tests {
             marker::mark(faultless.bucket(), FLEET).unwrap();
             *lock(&next) = fates.iter().copied().rev().collect();
             assert_eq!(look(&store, &id).unwrap(), expected, "{fates:?}");
-            // And the next look finds it again.
+            // The next check finds it intact.
             assert_eq!(look(&store, &id).unwrap(), Found::Whole, "{fates:?}");
             assert_eq!(faultless.read(&id).unwrap(), b"sealed");
         }

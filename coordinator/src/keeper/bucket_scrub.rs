@@ -1,4 +1,5 @@
-//! Reads every object of the bucket again, as slowly as the disks: whoever leads does it.
+//! Bucket scrubbing: the leader periodically verifies every object, at the same rate as the disk
+//! scrub.
 
 use std::time::Duration;
 
@@ -9,14 +10,14 @@ use super::{Keeper, lock};
 use crate::config::ScrubConfig;
 use crate::telemetry;
 
-/// Between two looks whether this node leads and a pass is due.
+/// Interval between checks of whether this node is the leader and a pass is due.
 const ROUND: Duration = Duration::from_secs(60);
-/// Objects read before the list is looked at anew.
+/// Number of objects verified before the list is refreshed.
 const BATCH: usize = 64;
 
 impl Keeper {
-    /// Reads the objects in the order of their names, round and round, for ever. Where a new leader
-    /// begins is drawn, so that often changing ones leave no part out.
+    /// Verifies the objects in ID order, in repeated passes. A new leader starts at a random ID, so
+    /// that frequent leader changes leave no range unchecked.
     pub(crate) async fn scrub_bucket(&self, config: ScrubConfig) {
         let mut next = BundleId::ZERO;
         let mut pass_began: Option<u64> = None;
@@ -77,8 +78,8 @@ impl Keeper {
         objects.take(count).collect()
     }
 
-    /// Reads one object again; says whether it is whole. What is lost is recorded: then every node
-    /// looks for a copy.
+    /// Verifies one object and returns whether it is intact. A loss is recorded in the log, which
+    /// makes every node look for a copy.
     pub(super) async fn scrub_object(
         &self,
         bundle: BundleId,
@@ -91,7 +92,7 @@ impl Keeper {
         }
         let state = self.inner.raft.read().await?.state;
         if state.bundle(&bundle).and_then(|row| row.object) != Some(generation) {
-            // The log gave it up meanwhile.
+            // The object was released in the meantime.
             return Ok(true);
         }
         telemetry::scrubbed(bundle, "damaged");

@@ -1,6 +1,8 @@
-//! Bundles that came in log entries (decision 0018), on their way to files of their own. They are
-//! written when their commit is applied, and synced together: before a snapshot says that the log
-//! behind it is not needed, and before this node says that it holds them. Until then the log has them.
+//! Writes bundles that arrive inline in log entries (decision 0018) to their own files.
+//!
+//! The files are written when the commit is applied and synced in batches: before a snapshot makes
+//! the log entries disposable, and before this node reports that it holds them. Until then, the log
+//! is the durable copy.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
@@ -11,7 +13,7 @@ use proto_types::BundleId;
 use storage::bundles::{BundleError, BundleStore};
 use storage::ledger::{BundleRow, Ledger, LedgerError};
 
-/// Where the bundles of applied entries go. Cheap to clone; blocking.
+/// Stores the inline bundles of applied entries. Cheap to clone. Its methods block.
 #[derive(Clone)]
 pub(crate) struct Carried {
     inner: Arc<Inner>,
@@ -21,10 +23,10 @@ struct Inner {
     env: Env,
     store: Arc<dyn BundleStore>,
     ledger: Arc<dyn Ledger>,
-    /// Written, and not yet needed in the published state: nobody may take them for abandoned. With
-    /// how many bring each.
+    /// Bundles that are written but not yet referenced by the published state, with a reference
+    /// count. They must not be treated as abandoned.
     arriving: Mutex<BTreeMap<BundleId, usize>>,
-    /// Written, and not known to be on stable storage.
+    /// Bundles that are written but not known to be on stable storage.
     unsynced: Mutex<BTreeSet<BundleId>>,
     /// Held while files are being written.
     writing: Mutex<()>,
@@ -32,7 +34,8 @@ struct Inner {
     syncing: Mutex<()>,
 }
 
-/// Bundles on their way: dropped once the state that needs them is published.
+/// Protects newly written bundles from cleanup. Drop it once the state that references them is
+/// published.
 pub(crate) struct Arriving {
     inner: Arc<Inner>,
     ids: Vec<BundleId>,
@@ -50,13 +53,13 @@ impl Drop for Arriving {
     }
 }
 
-/// Why bundles could not be written: the node must end (R3).
+/// An error while writing inline bundles. The node must exit (R3).
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CarriedError {
-    /// The bundles' disk said no.
+    /// The bundle store failed.
     #[error(transparent)]
     Store(#[from] BundleError),
-    /// The ledger did.
+    /// The ledger failed.
     #[error(transparent)]
     Ledger(#[from] LedgerError),
 }
@@ -67,7 +70,7 @@ impl fmt::Debug for Carried {
     }
 }
 
-/// A poisoned lock only says that some thread panicked between two consistent states.
+/// Locks the mutex, ignoring poisoning, because a panic leaves the data in a consistent state.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -86,7 +89,7 @@ impl Carried {
         Self { inner: Arc::new(inner) }
     }
 
-    /// Writes bundles under their names. They count as arriving until the answer is dropped.
+    /// Writes the bundles. They are protected from cleanup until the returned guard is dropped.
     pub(crate) fn put(&self, bundles: &[(BundleId, Vec<u8>)]) -> Result<Arriving, CarriedError> {
         let inner = &*self.inner;
         let ids: Vec<BundleId> = bundles.iter().map(|(id, _)| *id).collect();
@@ -95,11 +98,13 @@ impl Carried {
         }
         let arriving = Arriving { inner: self.inner.clone(), ids };
         let now = inner.env.clock.now();
-        // Two that write the same bundle, as a snapshot that is sent again does, would take each other's file.
+        // Concurrent writers of one bundle, as with a resent snapshot, would interfere with each
+        // other's file.
         let _one = lock(&inner.writing);
         for (id, bytes) in bundles {
             inner.store.put(id, bytes)?;
-            // Not before: a sync meanwhile would take it off the list without having met the file.
+            // Insert only after the write. Otherwise a concurrent sync could clear the entry
+            // without syncing the file.
             lock(&inner.unsynced).insert(*id);
             let row = BundleRow { bytes: bytes.len() as u64, last_scrubbed: Some(now) };
             inner.ledger.put_bundle(id, row)?;
@@ -107,23 +112,24 @@ impl Carried {
         Ok(arriving)
     }
 
-    /// The bundles that were written and that the published state does not need yet, but soon.
+    /// Returns the written bundles that the published state does not reference yet.
     pub(crate) fn arriving(&self) -> BTreeSet<BundleId> {
         lock(&self.inner.arriving).keys().copied().collect()
     }
 
-    /// Brings all that was written to stable storage, if anything was since the last time.
+    /// Syncs all written bundles to stable storage, if any are unsynced.
     pub(crate) fn sync(&self) -> Result<(), CarriedError> {
         self.sync_if(|unsynced| !unsynced.is_empty())
     }
 
-    /// The same where one of these bundles may be in the page cache only.
+    /// Syncs all written bundles if one of `ids` may be only in the page cache.
     pub(crate) fn sync_for(&self, ids: &[BundleId]) -> Result<(), CarriedError> {
         self.sync_if(|unsynced| ids.iter().any(|id| unsynced.contains(id)))
     }
 
     fn sync_if(&self, is_due: impl Fn(&BTreeSet<BundleId>) -> bool) -> Result<(), CarriedError> {
-        // Whoever comes while another syncs waits: what is off the list is not synced before the end.
+        // Wait for a concurrent sync, because the bundles that it took off the list are not durable
+        // until it finishes.
         let _one = lock(&self.inner.syncing);
         let taken = {
             let mut unsynced = lock(&self.inner.unsynced);

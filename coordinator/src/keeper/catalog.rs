@@ -72,7 +72,7 @@ struct WrittenRecord {
     rewrite_after_ms: u64,
 }
 
-/// The leader's memory between two rounds.
+/// The leader's catalog state between rounds.
 #[derive(Default)]
 struct CatalogSync {
     written: BTreeMap<ClusterId, WrittenRecord>,
@@ -82,7 +82,7 @@ struct CatalogSync {
     next_round_ms: u64,
 }
 
-/// Keeps the catalog current while this node leads, until dropped.
+/// Keeps the catalog current while this node is the leader, until the future is dropped.
 pub(super) async fn keep(keeper: &Keeper, is_trial: bool) {
     let mut sync = CatalogSync::default();
     loop {
@@ -143,7 +143,7 @@ impl CatalogSync {
                 Some(last) if last.fingerprint == fingerprint => continue,
                 Some(last) if last.fingerprint.urgent == fingerprint.urgent => {
                     match state.newest_point(&id) {
-                        // Its head record is still on the way, or could not be written.
+                        // Its head record is still being written, or the write failed.
                         Some(head) if own.iter().all(|name| name.head != head.sequence) => {
                             now_ms
                                 + REWRITE_MS.saturating_sub(log_time.millis_since(head.committed))
@@ -199,7 +199,7 @@ impl Keeper {
         tracing::warn!(%cluster, error, "the backup is not in the bucket's catalog yet");
     }
 
-    /// The names of all catalog records, sorted.
+    /// Returns the names of all catalog records, sorted.
     pub(crate) async fn list_catalog(&self) -> Result<Vec<RecordName>, ApiError> {
         self.blocking("list-catalog", |inner| {
             inner.find_mark()?;
@@ -213,7 +213,7 @@ impl Keeper {
         .await
     }
 
-    /// The bytes of a record; `None` if it was deleted after the listing.
+    /// Returns the bytes of a record, or `None` if it was deleted after the listing.
     pub(crate) async fn read_record(&self, name: RecordName) -> Result<Option<Vec<u8>>, ApiError> {
         let bytes_max = usize::try_from(limits::RESTORE_BYTES_MAX).unwrap_or(usize::MAX);
         self.blocking("read-catalog-record", move |inner| {
@@ -226,7 +226,8 @@ impl Keeper {
         .await
     }
 
-    /// The signed header of an object; `None` if the object is missing or has no readable header.
+    /// Returns the signed header of an object, or `None` if the object is missing or has no
+    /// readable header.
     pub(crate) async fn object_header(
         &self,
         bundle: BundleId,

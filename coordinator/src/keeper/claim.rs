@@ -1,5 +1,5 @@
-//! Acknowledging bundles for an upload: only while its lease is live, only what is on stable
-//! storage, and never beside a deletion (invariant B2).
+//! Acknowledges bundles for an upload. A bundle is acknowledged only while the lease is live, only
+//! if it is on stable storage, and never concurrently with a deletion (invariant B2).
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,14 +15,15 @@ use storage::ledger::UploadClaim;
 use super::{Holders, Keeper, store_error};
 use crate::service::lease_gone;
 
-/// A peer that does not answer in this time does not count; repair will find its copy.
+/// Timeout for a peer's response. A slower peer is not counted as a holder; repair finds its copy
+/// later.
 const CLAIM_DEADLINE: Duration = Duration::from_secs(3);
-/// Once a majority has answered, the rest has this long.
+/// Additional time for the remaining peers once a quorum has responded.
 const STRAGGLER_GRACE: Duration = Duration::from_millis(20);
 
 impl Keeper {
-    /// Says which of these bundles this node has for that upload. The caller has waited for the
-    /// lease's index.
+    /// Claims for the upload those bundles that this node holds, and returns them. The caller must
+    /// have waited for the lease's log index.
     pub(super) async fn acknowledge(
         &self,
         lease: LeaseId,
@@ -55,7 +56,7 @@ impl Keeper {
         .await
     }
 
-    /// The same of one bundle, which must be here.
+    /// Claims one bundle for the upload, and fails if this node does not hold it.
     pub(super) async fn acknowledge_one(
         &self,
         lease: LeaseId,
@@ -70,7 +71,8 @@ impl Keeper {
         ))
     }
 
-    /// The same, after this node has applied the log up to the lease.
+    /// Waits until the log is applied up to the lease, then claims the bundles that this node
+    /// holds.
     pub(crate) async fn claim_here(
         &self,
         lease: LeaseId,
@@ -81,8 +83,8 @@ impl Keeper {
         self.acknowledge(lease, ids).await
     }
 
-    /// Asks all coordinators which of these bundles they have for that upload: what a commit may
-    /// say of its holders (invariant B1).
+    /// Claims the bundles on all coordinators, and returns the holders that a commit may list
+    /// (invariant B1).
     pub(crate) async fn claim(
         &self,
         lease: LeaseId,
@@ -91,7 +93,7 @@ impl Keeper {
     ) -> Result<Holders, ApiError> {
         let voters = self.inner.raft.local().durable_on();
         let mut holders = Holders::new();
-        // Who does not vote counts for nothing here; it reports what it holds by itself.
+        // Non-voters are not counted here. They report their bundles separately.
         let voting = voters.all();
         let mut note = |node: NodeId, held: Vec<BundleId>| {
             for id in held.into_iter().filter(|_| voting.contains(&node)) {
@@ -120,7 +122,7 @@ impl Keeper {
                             .iter()
                             .filter_map(|id| BundleId::from_slice(id).ok())
                             .collect(),
-                        // Not reached or refused: does not count.
+                        // A peer that is unreachable or refuses is not counted.
                         Ok(Err(_)) | Err(_) => Vec::new(),
                     };
                     (node, held)

@@ -1,6 +1,8 @@
-//! What a failed write means (invariant R3): after a failed write or fsync nobody knows what is on
-//! the disk, and a second attempt may succeed on data the kernel has dropped. So the node ends. A
-//! full disk is no such failure under the bundles, where nothing was promised yet: it is refused.
+//! Handling of storage failures (invariant R3).
+//!
+//! After a failed write or fsync, the disk's contents are unknown, and a retry may succeed even
+//! though the kernel dropped the data. The node therefore exits. A full disk while writing a bundle
+//! is not fatal: nothing has been acknowledged yet, so the request is rejected.
 
 use std::io;
 
@@ -13,23 +15,23 @@ use storage::ledger::LedgerError;
 use super::CarriedError;
 use super::{Inner, Keeper, chain, store_error};
 
-/// `EIO`, `EBADMSG` and `EUCLEAN`: what a read of a bad sector comes back with.
+/// `EIO`, `EBADMSG` and `EUCLEAN`: the errors from reading a bad sector.
 const BAD_MEDIUM: [i32; 3] = [5, 74, 117];
 
 fn is_one_of(error: &io::Error, numbers: &[i32]) -> bool {
     error.raw_os_error().is_some_and(|number| numbers.contains(&number))
 }
 
-/// Whether a failed write leaves the disk in a state that nobody knows.
+/// Returns whether a failed write leaves the disk in an unknown state.
 pub(super) fn is_fatal(error: &BundleError) -> bool {
     match error {
-        // Without a file to write to nothing was written and nothing is lost.
+        // If the file could not be opened, nothing was written or lost.
         BundleError::Io { source, .. } => !is_no_space(source) && !is_too_many_files(source),
         _ => false,
     }
 }
 
-/// Whether a read says that the copy is bad: other bytes, or a medium that does not give them.
+/// Returns whether a read error means that the copy is damaged: its bytes are wrong or unreadable.
 pub(super) fn is_damage(error: &BundleError) -> bool {
     match error {
         BundleError::Damaged { .. } => true,
@@ -41,7 +43,8 @@ pub(super) fn is_damage(error: &BundleError) -> bool {
 }
 
 impl Inner {
-    /// The result of a write to the bundles, as its caller may hear it.
+    /// Converts the result of a bundle write for the caller, and stops the node if the error is
+    /// fatal.
     pub(super) fn wrote<T>(&self, result: Result<T, BundleError>) -> Result<T, ApiError> {
         result.map_err(
             |error| {
@@ -50,8 +53,8 @@ impl Inner {
         )
     }
 
-    /// The result of any use of the ledger. It is rebuilt when the node starts again, so an error
-    /// is worth the start.
+    /// Converts the result of a ledger operation. Any error stops the node, because a restart
+    /// rebuilds the ledger.
     pub(super) fn noted<T>(&self, result: Result<T, LedgerError>) -> Result<T, ApiError> {
         result.map_err(|error| {
             if error.code() == Code::NoSpace {
@@ -61,12 +64,12 @@ impl Inner {
         })
     }
 
-    /// The result of bringing to stable storage what came by the log.
+    /// Converts the result of syncing inline bundles. Any error stops the node.
     pub(super) fn carried<T>(&self, result: Result<T, CarriedError>) -> Result<T, ApiError> {
         result.map_err(|error| self.fail(chain(&error)))
     }
 
-    /// Has the node end; whoever asked may ask another.
+    /// Stops the node, and returns an error that directs the client to another coordinator.
     fn fail(&self, reason: String) -> ApiError {
         let error = ended(&reason);
         self.fatal.send_if_modified(|fatal| {
@@ -77,15 +80,15 @@ impl Inner {
         error
     }
 
-    /// Refuses once a durable path has failed: nothing may be acknowledged any more.
+    /// Fails once a durable write has failed, because nothing may be acknowledged after that.
     pub(super) fn alive(&self) -> Result<(), ApiError> {
         self.fatal.borrow().as_ref().map_or(Ok(()), |reason| Err(ended(reason)))
     }
 }
 
 impl Keeper {
-    /// What became of a snapshot that the leader sends. Where this node's own disk refused it, the node ends: it
-    /// would be sent again for ever.
+    /// Converts the result of storing a snapshot from the leader. A local disk error stops the
+    /// node, because the leader would otherwise resend the snapshot forever.
     pub(crate) fn kept_snapshot<T>(&self, result: Result<T, ApiError>) -> Result<T, ApiError> {
         result.map_err(|error| match error.code() {
             Code::LocalIo | Code::NoSpace => self.inner.fail(error.message().to_owned()),
@@ -93,7 +96,8 @@ impl Keeper {
         })
     }
 
-    /// Resolves with the reason when a durable path has failed: the node must end (R3).
+    /// Waits until a durable write has failed, and returns the reason. The node must then exit
+    /// (R3).
     pub(crate) async fn failed(&self) -> String {
         let mut fatal = self.inner.fatal.subscribe();
         match fatal.wait_for(Option::is_some).await {
@@ -112,7 +116,8 @@ fn ended(reason: &str) -> ApiError {
     )
 }
 
-/// Two writers met, which a cancelled request's late end can bring about: to be sent again.
+/// Converts a non-fatal write error. A conflict between two writers, which a canceled request can
+/// cause by finishing late, is retryable.
 fn refused(error: BundleError) -> ApiError {
     match error {
         BundleError::NotBegun { .. } | BundleError::WrongOffset { .. } => {

@@ -1,6 +1,8 @@
-//! Does away with what this node has of a deleted cluster's keys: bundle files, also half ones and
-//! those put aside, and the files of the log that carried some. Only then the node says so (the
-//! replicated `Erasure`): what it says is for people who have to show that a key is gone.
+//! Erases a deleted cluster's keys from this node: complete, partial and quarantined bundle files,
+//! and the Raft log files that contained bundles.
+//!
+//! The node acknowledges the replicated `Erasure` only afterward, because users rely on it as
+//! evidence that a key is gone.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -15,13 +17,13 @@ use super::{Inner, Keeper, lock, store_error};
 use crate::raft::Forgetting;
 use crate::service::core_request;
 
-/// After a try that did not succeed, as while this node is cut off from the others.
+/// Retry delay after a failed attempt, for example during a network partition.
 const AGAIN: Duration = Duration::from_secs(5);
 
-/// Erases what is owed, until dropped.
+/// Performs pending erasures until the future is dropped.
 pub(crate) async fn keep_erased(keeper: &Keeper) {
     let mut changes = keeper.inner.raft.watch();
-    // Goes on where a try before it ended: each begins a new file of the log.
+    // Kept across attempts so that a retry resumes. Each fresh start would begin a new log file.
     let mut forgetting = None;
     loop {
         let state = changes.borrow_and_update().state.clone();
@@ -51,7 +53,7 @@ impl Keeper {
         owed: &[(LogIndex, Erasure)],
         forgetting: &mut Option<Forgetting>,
     ) -> Result<(), ApiError> {
-        // The log first: a restart in between would write files anew that it carried.
+        // Purge the log first. Otherwise a restart would recreate the inline bundles from it.
         self.inner.raft.forget_log(forgetting).await?;
         let clusters: BTreeSet<ClusterId> = owed.iter().map(|(_, row)| row.cluster).collect();
         let objects: Vec<_> = owed.iter().flat_map(|(_, row)| row.objects.clone()).collect();
@@ -77,7 +79,7 @@ impl Keeper {
                     act = act.get(),
                     "erased a deleted cluster's keys on this node"
                 ),
-                // Forgotten meanwhile: nobody waits for it.
+                // The erasure record was removed in the meantime, so no acknowledgment is needed.
                 Outcome::Refused(refusal) => {
                     tracing::info!(%refusal, "the key erasure report was rejected")
                 }
@@ -88,7 +90,8 @@ impl Keeper {
     }
 }
 
-/// Under the gate. By what is on the disk, not by the ledger: somebody relies on it.
+/// Deletes the clusters' files. The caller must hold the gate. This scans the disk instead of
+/// trusting the ledger, because the erasure must be complete.
 fn erase_files(inner: &Arc<Inner>, clusters: &BTreeSet<ClusterId>) -> Result<(), ApiError> {
     let claims = inner.noted(inner.ledger.all_claims())?;
     let held = inner.store.list().map_err(store_error)?;
@@ -103,7 +106,7 @@ fn erase_files(inner: &Arc<Inner>, clusters: &BTreeSet<ClusterId>) -> Result<(),
     for bundle in held.iter().map(|held| held.id).filter(|id| !is_wanted(id)) {
         match inner.store.header(&bundle) {
             Ok(header) if !clusters.contains(&header.header().cluster) => continue,
-            // One that nobody can tell whose it is, and nobody wants, may be of the cluster.
+            // An unreferenced bundle with an unreadable header may belong to the cluster.
             Ok(_) | Err(BundleError::Header { .. }) => {}
             Err(BundleError::NotFound { .. }) => continue,
             Err(error) => return Err(store_error(error)),
@@ -113,7 +116,7 @@ fn erase_files(inner: &Arc<Inner>, clusters: &BTreeSet<ClusterId>) -> Result<(),
         inner.noted(inner.ledger.remove_bundle(&bundle))?;
         lock(&inner.verified).remove(&bundle);
     }
-    // Whose they are stands at the end of a bundle, which these do not have.
+    // The owner is recorded at the end of a bundle, which partial files lack.
     for bundle in partials.iter().map(|partial| partial.id).filter(|id| !is_wanted(id)) {
         let _writing = inner.receiving(bundle)?;
         inner.wrote(inner.store.abandon(&bundle))?;

@@ -1,6 +1,7 @@
-//! The pieces of one bundle on their way to the peers while they arrive. The majority sets the
-//! pace: a peer that others do without may hold an upload up for a bounded time in all, then it is
-//! left behind, and repair brings its copy later.
+//! Streams a bundle's chunks to the peers as they arrive.
+//!
+//! The quorum sets the pace. A peer that the quorum does not need may delay an upload for a limited
+//! total time. It is then dropped, and repair delivers its copy later.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,23 +16,23 @@ use tokio::sync::mpsc;
 use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
-/// Pieces that wait for one peer: 16 MiB, so that a slow fsync there (a second, at 16 MiB/s)
-/// stops nobody. Behind them are one piece in the call and HTTP/2's 4 MiB.
+/// Queue length per peer: 16 MiB, so that a slow fsync there (one second at 16 MiB/s) does not
+/// stall the upload. One more chunk is in the call, and HTTP/2 buffers 4 MiB.
 pub(super) const PIECES_TO_PEER: usize = 64;
-/// How long one upload waits for one peer that its majority does without, all waits together. In
-/// all and not each: a peer that takes a piece every second would never make anybody wait for
-/// long, and yet hold a bundle of a gigabyte up for a quarter of an hour. Two seconds are more
-/// than an fsync that the disk's cache delays, and nobody notices them on an upload so large that
-/// the queue fills at all.
+/// Total time that an upload waits for a peer that the quorum does not need.
+///
+/// With a limit per wait, a peer that accepts one chunk per second would never time out, yet would
+/// delay a 1 GB bundle by a quarter of an hour. Two seconds exceeds an fsync delayed by the disk's
+/// cache, and is negligible for an upload large enough to fill the queue.
 const PEER_LAG_MAX: Duration = Duration::from_secs(2);
 
-/// The same of a bundle of so many bytes: a disk that is a little slower than the others is later by more,
-/// the longer it goes on.
+/// Returns the lag allowed for a bundle of this size. A slightly slower disk falls further behind
+/// as the upload gets longer.
 pub(super) const fn lag_max(bytes: u64) -> Duration {
     Duration::from_secs(PEER_LAG_MAX.as_secs() + (bytes >> 26))
 }
 
-/// The peers' queues.
+/// The per-peer queues of one upload.
 pub(super) struct FanOut {
     this: NodeId,
     voters: Voters,
@@ -43,28 +44,30 @@ struct Queue {
     node: NodeId,
     pieces: mpsc::Sender<Bytes>,
     left_behind: CancellationToken,
-    /// What is left of [`lag_max`].
+    /// The unused part of [`lag_max`].
     patience: Duration,
-    /// The peer is gone, or was left behind.
+    /// Whether the peer has disconnected or was dropped for lagging.
     is_over: bool,
 }
 
-/// The peer's end of a queue.
+/// The receiving end of a peer's queue.
 pub(super) struct Lane {
-    /// What to send; ends with the bundle, or short of it when this node gave up.
+    /// The chunks to send. The channel closes at the end of the bundle, or earlier if this node
+    /// gives up.
     pub(super) pieces: mpsc::Receiver<Bytes>,
-    /// Cancelled when nobody waits for this peer any more: its copy is not to be ended but
-    /// broken off, since a peer that does not read would never answer either.
+    /// Canceled when the upload stops waiting for this peer. The copy must then be aborted instead
+    /// of finished, because a peer that does not read would not respond either.
     pub(super) left_behind: CancellationToken,
 }
 
 impl FanOut {
-    /// Queues for nobody yet, of a bundle of `bytes`. `this` is the node that has it by itself.
+    /// Creates a fan-out without peers for a bundle of `bytes` bytes. `this` is the local node,
+    /// which needs no queue.
     pub(super) fn new(this: NodeId, voters: Voters, bytes: u64) -> Self {
         Self { this, voters, lag_max: lag_max(bytes), peers: Vec::new() }
     }
 
-    /// Adds a queue.
+    /// Adds a queue for a peer.
     pub(super) fn add(&mut self, node: NodeId) -> Lane {
         let (pieces, receiver) = mpsc::channel(PIECES_TO_PEER);
         let left_behind = CancellationToken::new();
@@ -78,8 +81,8 @@ impl FanOut {
         Lane { pieces: receiver, left_behind }
     }
 
-    /// Hands a piece to every peer that is not gone or left behind. Returns when all have it, or
-    /// a majority has it and the patience with the others is at its end.
+    /// Queues a chunk for every remaining peer. Returns when all have accepted it, or when a quorum
+    /// has and the others have used up their allowed lag.
     pub(super) async fn send(&mut self, piece: &Bytes) {
         let taken = self.send_to_majority(piece).await;
         let rest = self.peers.iter_mut().filter(|queue| !taken.contains(&queue.node));
@@ -87,12 +90,12 @@ impl FanOut {
         self.peers.retain(|queue| !queue.is_over);
     }
 
-    /// Waits without a limit of its own until a majority has taken the piece, or nobody is left to
-    /// wait for. (A peer's call has its own deadline; when it ends, the queue does.) Returns who
-    /// has it.
+    /// Waits until a quorum has accepted the chunk or no peer is left, and returns the nodes that
+    /// have it. No timeout is needed, because each peer's call has a deadline that closes its
+    /// queue.
     async fn send_to_majority(&self, piece: &Bytes) -> BTreeSet<NodeId> {
         let mut taken = BTreeSet::from([self.this]);
-        // What is not sent when this is dropped was not sent at all: `send` is cancel safe.
+        // `send` is cancel safe, so dropping these futures sends nothing.
         let mut sending: FuturesUnordered<_> = self
             .peers
             .iter()
@@ -118,7 +121,7 @@ impl Queue {
         self.patience = self.patience.saturating_sub(began.elapsed());
         match sent {
             Ok(Ok(())) => {}
-            // Its task has ended: its result tells why.
+            // The peer's task has ended, and its result has the reason.
             Ok(Err(_)) => self.is_over = true,
             Err(_) => {
                 tracing::debug!(peer = self.node.get(), "stopped waiting for a slow peer's copy");
@@ -135,7 +138,7 @@ mod tests {
 
     const PIECES: usize = 200;
 
-    /// A coordinator that takes a piece and then nothing for `pause`.
+    /// Simulates a peer that pauses for `pause` after each chunk.
     fn peer(mut lane: Lane, pause: Duration) -> tokio::task::JoinHandle<usize> {
         tokio::spawn(async move {
             let mut taken = 0;
@@ -155,13 +158,13 @@ mod tests {
         })
     }
 
-    /// Node 1 of three voters.
+    /// Returns a fan-out for node 1 of three voters.
     fn three() -> FanOut {
         FanOut::new(NodeId::new(1), Voters::of([1, 2, 3].map(NodeId::new).into()), 0)
     }
 
-    /// Sends a bundle from node 1 of three to the other two; how long it took, and how many pieces
-    /// each of them got.
+    /// Sends a bundle from node 1 to the two other voters. Returns the duration and the number of
+    /// chunks that each received.
     async fn upload(pauses: [Duration; 2]) -> (Duration, [usize; 2]) {
         let mut fan_out = three();
         let peers = [2, 3].map(|node| fan_out.add(NodeId::new(node)));
@@ -179,7 +182,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn a_peer_that_trickles_is_left_behind_and_the_other_gets_everything() {
-        // Never longer than a second for one piece, which no limit on a single wait would find.
+        // No chunk takes longer than a second, so a timeout per wait would not detect this peer.
         let (took, [fast, slow]) = upload([Duration::ZERO, Duration::from_secs(1)]).await;
         assert_eq!(fast, PIECES);
         assert!(slow < PIECES_TO_PEER, "{slow} pieces were waited for");
@@ -195,7 +198,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn the_peer_that_makes_the_majority_is_waited_for() {
-        // Both are slow: the faster one sets the pace, and is never given up.
+        // Both peers are slow. The faster one sets the pace and is never dropped.
         let pace = Duration::from_millis(500);
         let (took, [faster, slower]) = upload([pace, Duration::from_secs(60)]).await;
         assert_eq!(faster, PIECES);
@@ -207,7 +210,7 @@ mod tests {
 
     #[tokio::test(start_paused = true)]
     async fn while_voters_change_both_majorities_set_the_pace_and_learners_never() {
-        // Node 2 is to replace node 4, which has gone; node 5 only learns, and is fast.
+        // Node 2 replaces node 4, which is down. Node 5 is a fast learner.
         let sets = [[1, 3, 4], [1, 2, 3]].map(|set| set.map(NodeId::new).into());
         let mut fan_out = FanOut::new(NodeId::new(1), Voters::joint(sets), 0);
         let pace = Duration::from_millis(500);

@@ -1,6 +1,8 @@
-//! What the leader does about the bundles' home: copies them into the bucket, ends a move once
-//! every bundle is where it must be, and deletes the objects that the log gave up. And what every
-//! node does: it looks whether it reaches the bucket at all, and what is there (`inventory`).
+//! Migration of bundles between the disks and the bucket, and bucket maintenance.
+//!
+//! The leader copies bundles to the bucket, finishes a migration once every bundle is at its
+//! destination, and deletes the objects that the log has released. Every node checks that it can
+//! reach the bucket, and lists its contents (`inventory`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -18,19 +20,20 @@ use super::{Inner, Keeper, catalog, inventory, marker, store_error};
 use crate::service::core_request;
 use crate::telemetry;
 
-/// Between two rounds while there is nothing to do.
+/// Interval between rounds while idle.
 const ROUND: Duration = Duration::from_secs(5);
-/// And while there is, or somebody waits for an end.
+/// Interval between rounds while there is work or a migration is unfinished.
 const BUSY_ROUND: Duration = Duration::from_millis(250);
-/// Bundles copied at one time.
+/// Number of bundles copied concurrently.
 const COPIES_AT_ONCE: usize = 4;
-/// Bundles copied, or objects deleted, before that is recorded: after a change of leader at most
-/// so many are looked at again.
+/// Number of copies or deletions per log entry. After a leader change, at most this many are
+/// repeated.
 const BATCH: usize = 32;
-/// Between two looks at the bucket, while bundles are kept there.
+/// Interval between reachability checks while the bucket is in use.
 const LOOK: Duration = Duration::from_secs(30);
 
-/// Keeps the bundles' home until it is dropped. The objects of a trial are those of a fleet that runs.
+/// Runs the bucket maintenance tasks until the future is dropped. In a trial restore, the objects
+/// belong to a running fleet and are not deleted.
 pub(crate) async fn keep_home(keeper: &Keeper, is_trial: bool) {
     tokio::join!(
         keep_moving(keeper, is_trial),
@@ -64,19 +67,20 @@ async fn keep_looking(keeper: &Keeper) {
     }
 }
 
-/// How bad it is not to reach the bucket; `None`: there is nothing to do there.
+/// Returns the severity of an unreachable bucket, or `None` if the bucket is not needed.
 fn need(state: &State, voters: &Voters) -> Option<Severity> {
     let home = state.home();
     if home.to == BundleHome::Bucket || !home.settled {
         return Some(Severity::Critical);
     }
-    // Where no bundle ever had its home in a bucket, nobody deletes there.
+    // If bundles were never stored in a bucket, there is nothing to delete there.
     let is_deleting = home.changed.get() != 0 && spare(state, voters).next().is_some();
     is_deleting.then_some(Severity::Warning)
 }
 
-/// Objects that may be deleted: the log gave them up, and what points need of them is on the disks of a
-/// majority, or in the bucket under another name. After a restore one may be the last copy of all.
+/// Returns the objects that are safe to delete: the log has released them, and any bundle that is
+/// still needed is on a quorum of disks or in the bucket under another name. After a restore, a
+/// released object may be the last copy.
 fn spare(state: &State, voters: &Voters) -> impl Iterator<Item = (LogIndex, BundleId)> {
     state.objects_to_delete().filter(move |(generation, id)| {
         state.bundle(id).is_none_or(|row| match row.object {
@@ -93,7 +97,7 @@ impl Keeper {
         self.inner.saving_snapshot.clone()
     }
 
-    /// One round of the leader. True when the next one should come soon.
+    /// Runs one round on the leader. Returns whether the next round should follow soon.
     async fn move_on(&self, is_trial: bool) -> Result<bool, ApiError> {
         let raft = &self.inner.raft;
         let state = raft.local().state;
@@ -101,10 +105,11 @@ impl Keeper {
         if home.changed.get() == 0 || !raft.status().is_leader {
             return Ok(home.changed.get() != 0 && !home.settled);
         }
-        // Confirmed: one that is a leader no more may still do what follows, and harms nobody, but
-        // need not.
+        // Confirm leadership. A former leader could safely run the rest, but the work would be
+        // wasted.
         let view = raft.applied(raft.read_index().await?).await?;
-        // A bucket that is gone must not hold up the move away from it; the look at it tells people.
+        // A missing bucket must not block a migration away from it. The reachability check reports
+        // the problem.
         let deleted = if is_trial { Ok(0) } else { self.delete_given_up().await };
         let deleted = deleted.unwrap_or_else(|error| {
             tracing::debug!(%error, "cannot delete unreferenced bucket objects; will retry");
@@ -123,8 +128,8 @@ impl Keeper {
             BundleHome::Disks => view.state.not_on_disks(&view.durable_on()) == 0,
         };
         if is_there && (!home.settled || view.state.is_left_in_bucket()) {
-            // The copies on the disks go with it, and what was copied may be gone from the bucket since: then the log
-            // knows, and refuses.
+            // Finishing releases the disk copies, and objects may have vanished since they were
+            // copied. The listing records such losses, which makes the log refuse the command.
             if home.to == BundleHome::Bucket
                 && self.look_into_bucket().await.seen(std::iter::empty()).is_none()
             {
@@ -145,10 +150,11 @@ impl Keeper {
         Ok(deleted > 0 || !home.settled)
     }
 
-    /// Deletes what the log gave up, and records that. First the one, then the other: an object
-    /// that is recorded as gone is gone.
+    /// Deletes released objects and then records the deletions, so that an object recorded as
+    /// deleted is really gone.
     async fn delete_given_up(&self) -> Result<usize, ApiError> {
-        // In this order: a snapshot that has dropped its guard is recorded in the state.
+        // The order matters: a snapshot that has dropped its guard is already recorded in the
+        // state.
         let is_saving = Arc::strong_count(&self.inner.saving_snapshot) > 1;
         let view = self.inner.raft.local();
         let batch: Vec<_> = spare(&view.state, &view.durable_on())
@@ -158,7 +164,7 @@ impl Keeper {
         if batch.is_empty() {
             return Ok(0);
         }
-        // Elsewhere they would be gone already.
+        // In the wrong bucket, the objects would appear to be deleted already.
         self.confirm_bucket().await?;
         for (generation, bundle) in &batch {
             self.delete_object(*bundle, *generation).await?;
@@ -171,9 +177,11 @@ impl Keeper {
         Ok(deleted)
     }
 
-    /// Looks at the objects of bundles that a move to the disks, turned round since, had brought back
-    /// already: these copies go when this move ends, and the bucket may have been emptied meanwhile.
-    /// Says whether all are there; a lost one is copied anew.
+    /// Checks the objects of bundles that a reversed migration had already copied back to the
+    /// disks, and returns whether all exist.
+    ///
+    /// Those disk copies are released when this migration finishes, and the bucket may have been
+    /// emptied in the meantime. A lost object is copied again.
     async fn find_brought_back(&self, state: &State) -> Result<bool, ApiError> {
         let copies = state.home().copies;
         let brought_back = state.bundles().filter(|(_, row)| !row.holders.is_empty());
@@ -181,7 +189,7 @@ impl Keeper {
         let brought_back =
             brought_back.filter_map(|(id, row)| Some((*id, row.object?, row.facts.bytes)));
         for (bundle, generation, bytes) in brought_back {
-            // Those of this move were read when they were copied.
+            // Objects of this migration were verified when they were copied.
             if generation != copies {
                 let length = self.blocking("look-for-object", move |inner| {
                     inner.objects(generation)?.size(&bundle).map_err(store_error)
@@ -194,7 +202,7 @@ impl Keeper {
         Ok(are_there)
     }
 
-    /// Copies some of what is not in the bucket yet, and records that.
+    /// Copies one batch of bundles to the bucket and records them.
     async fn copy_to_bucket(&self, state: &State) -> Result<usize, ApiError> {
         let home = *state.home();
         let missing: Vec<(BundleId, u64)> = state
@@ -220,17 +228,17 @@ impl Keeper {
         if present.is_empty() {
             return Ok(0);
         }
-        // The nodes delete their copies for what is recorded here.
+        // The nodes delete their own copies based on this record.
         self.confirm_bucket().await?;
-        // The move may have been turned round meanwhile: then these are nobody's, and the log knows
-        // their names from the bundles themselves.
+        // If the migration was reversed in the meantime, these objects are unreferenced. The log
+        // derives their names from the bundles.
         let copied = present.len();
         let record = RecordObjects { began: home.began, present, absent: vec![], gone: vec![] };
         self.inner.raft.propose_here(core_request(None, Command::RecordObjects(record))).await?;
         Ok(copied)
     }
 
-    /// From this node's good copy, which a peer gives where it lacks one.
+    /// Copies a bundle from this node's disk, first repairing it from a peer if necessary.
     async fn copy_one(
         &self,
         bundle: BundleId,
@@ -247,8 +255,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Raises a finding while this node does not reach the bucket, or has another one than the others, and clears it
-    /// when that is over.
+    /// Raises or clears the findings for an unreachable bucket and for a bucket that differs from
+    /// the other coordinators'.
     async fn look_at_bucket(&self, state: &State, need: Option<Severity>) {
         let this = self.inner.this;
         let (mut unreachable, mut differs) = (None, None);
@@ -281,14 +289,14 @@ impl Keeper {
         }
     }
 
-    /// Marks the bucket as this fleet's, so that bundles may go there.
+    /// Marks the bucket as this fleet's, so that bundles can be stored in it.
     pub(crate) async fn claim_bucket(&self, fleet: FleetId) -> Result<(), ApiError> {
-        // Another fleet's takes nothing of this one.
+        // Write nothing to another fleet's bucket.
         self.blocking("look-at-mark", move |inner| {
             marker::require_free(inner.objects(LogIndex::new(0))?.bucket(), fleet)
         })
         .await?;
-        // No mark goes where a share is not mounted.
+        // Do not write the marker to a directory whose share is not mounted.
         self.confirm_unmarked().await?;
         self.blocking("mark-bucket", move |inner| {
             let store = inner.objects(LogIndex::new(0))?;
@@ -298,19 +306,19 @@ impl Keeper {
     }
 }
 
-/// One bundle from the disk into the bucket; read back before this returns.
+/// Copies one bundle from disk to the bucket and reads it back.
 fn copy(inner: &Inner, bundle: BundleId, bytes: u64, generation: LogIndex) -> Result<(), ApiError> {
     const PIECE_BYTES: usize = 1 << 20;
     let objects = inner.objects(generation)?;
     inner.find_mark()?;
     let mut at = objects.begin(&bundle, bytes).map_err(store_error)?;
     if at == bytes {
-        // There already, from a leader that died before it could say so, or being sent by another
-        // thread: the end tells, and what is there is read like what was just written.
+        // The object exists already: a leader crashed before recording it, or another thread is
+        // uploading it. Finish it, and verify it like a new write.
         objects.finish(&bundle, bytes).map_err(store_error)?;
         let verified = objects.verify(&bundle);
         if matches!(verified, Err(BundleError::Damaged { .. })) {
-            // Makes room for the next try.
+            // Free the name for the next attempt.
             objects.quarantine(&bundle).map_err(store_error)?;
         }
         return verified.map_err(store_error);
@@ -334,10 +342,10 @@ mod tests {
     use super::*;
     use crate::authority::tests::run_at;
 
-    /// A fleet whose bundles are on its disks.
+    /// Snapshot of a fleet that stores its bundles on disk.
     const FLEET: &[u8] = include_bytes!("../../tests/fixtures/v4.snapshot");
 
-    /// Begins the moves to the bucket and back, and ends the second.
+    /// Starts a migration to the bucket, reverses it, and finishes the reverse migration.
     fn move_there_and_back(state: &mut State, mut each: impl FnMut(&State)) {
         let now = state.log_time();
         for to in [BundleHome::Bucket, BundleHome::Disks] {
@@ -348,7 +356,7 @@ mod tests {
         run_at(state, now, Command::SetBundleHome(SetBundleHome::Settle { began }));
     }
 
-    /// Node 1, which is all there is, says that it has these.
+    /// Records that node 1, the only voter, holds these bundles.
     fn have(state: &mut State, present: Vec<BundleId>) -> Voters {
         let (node, home, now) = (NodeId::new(1), state.home().changed, state.log_time());
         let record = RecordHolders { node, present, absent: vec![], home };
@@ -363,7 +371,7 @@ mod tests {
         let given_up: Vec<BundleId> = state.objects_to_delete().map(|(_, id)| id).collect();
         assert!(given_up.len() > 1);
         let mut kept = given_up.clone();
-        // No disk has any of them; then one is fetched after the other.
+        // No disk has any of the bundles at first. They are then fetched one by one.
         let mut voters = Voters::of([NodeId::new(1)].into());
         while let Some(fetched) = kept.pop() {
             let spare: Vec<BundleId> = spare(&state, &voters).map(|(_, id)| id).collect();

@@ -1,9 +1,11 @@
-//! What the log says of the bucket, compared with a list of what is there: somebody may have emptied it, a lifecycle rule
-//! or a restored version may have changed it, or it is another one. Whoever says that a point is proved, or that its
-//! bundles are in the bucket, asks here first.
+//! Compares the objects recorded in the log with a listing of the bucket.
 //!
-//! A list costs one request for a thousand objects, and all who ask meanwhile share it. What it shows to be gone or
-//! changed is looked at by itself before it counts as lost.
+//! The bucket may have been emptied, changed by a lifecycle rule or a version restore, or replaced.
+//! Code that reports a backup as complete, or its bundles as present in the bucket, checks here
+//! first.
+//!
+//! A listing costs one request per thousand objects and is shared by concurrent callers. An object
+//! that appears missing or changed is verified individually before it counts as lost.
 
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -21,32 +23,34 @@ use super::{Keeper, store_error};
 use crate::service::core_request;
 use crate::telemetry;
 
-/// Between two lists that nobody asked for, and as much again for each ten thousand objects.
+/// Interval between background listings. It is added once more for every ten thousand objects.
 const EVERY: Duration = Duration::from_secs(300);
 const OBJECTS_PER_EVERY: usize = 10_000;
-/// Lists take a third of the time at most, however often somebody asks.
+/// Ratio of idle time to listing time, so that listings take at most a third of the time.
 const REST_PER_WORK: u32 = 2;
 const REST_AFTER_ERROR: Duration = Duration::from_secs(1);
-/// Who asks waits for a list where they take no longer; else the one before has to do.
+/// Callers wait for a new listing if listings take at most this long. Otherwise they get the
+/// previous one.
 const QUICK: Duration = Duration::from_secs(1);
-/// So much longer than usual it may take.
+/// Extra time that a listing may take beyond its usual duration.
 const PATIENCE: Duration = Duration::from_secs(3);
-/// Objects looked at by themselves at one time,
+/// Number of objects verified concurrently.
 const LOOKS_AT_ONCE: usize = 16;
-/// and bytes of changed ones that are read again after one list; the next one goes on.
+/// Maximum bytes of changed objects verified after one listing. The next listing continues with the
+/// rest.
 const READ_BYTES_MAX: u64 = 256 << 20;
 
-/// Objects by name, with their lengths and a mark of each that changes when it is written.
+/// Objects by name, each with its size and a marker that changes on every write.
 type Inventory = HashMap<(BundleId, LogIndex), ObjectSeen>;
 
-/// What the last list showed. Clones are the same.
+/// The result of the latest listing. Clones share their data.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Look {
-    /// When it began, in elapsed milliseconds.
+    /// Start of the listing, in elapsed milliseconds.
     began_ms: u64,
-    /// The same by this node's clock; none where nobody could look.
+    /// Start of the listing by this node's wall clock, or `None` if it failed.
     at: Option<LogTime>,
-    /// Objects that were changed and not read again yet.
+    /// Objects that changed and have not been verified yet.
     doubted: Arc<BTreeSet<BundleId>>,
     /// The expected duration of a listing: the shorter of the last two. A single slow listing, such as one
     /// that also repaired objects, must not cause the next caller to get an outdated result.
@@ -54,30 +58,31 @@ pub(crate) struct Look {
 }
 
 impl Look {
-    /// When it was seen that the bucket has all of these which the log says it has.
+    /// Returns when the bucket was confirmed to have all of these bundles that the log records in
+    /// it.
     pub(crate) fn seen<'a>(&self, bundles: impl Iterator<Item = &'a BundleId>) -> Option<LogTime> {
         let mut bundles = bundles;
         self.at.filter(|_| self.doubted.is_empty() || !bundles.any(|id| self.doubted.contains(id)))
     }
 }
 
-/// Between those who ask and the one who lists.
+/// Connects callers to the task that lists the bucket.
 #[derive(Default)]
 pub(super) struct Looks {
     last: watch::Sender<Look>,
     asked: Notify,
 }
 
-/// What is not as it was.
+/// Differences between the expected objects and a listing.
 #[derive(Debug, Default, PartialEq, Eq)]
 struct Differences {
-    /// Not there, or of another length.
+    /// Objects that are missing or have a different size.
     lost: Vec<(BundleId, LogIndex)>,
-    /// There, and written by somebody since they were last seen; with their bytes.
+    /// Objects that were rewritten since the last listing, with their sizes.
     changed: Vec<(BundleId, LogIndex, u64)>,
 }
 
-/// Compares what committed bundles have in the bucket with what is there. Pure.
+/// Compares the objects of committed bundles with a listing. Has no side effects.
 fn compare(
     objects: impl Iterator<Item = (BundleId, LogIndex, u64)>,
     found: &Inventory,
@@ -97,7 +102,7 @@ fn compare(
     differences
 }
 
-/// Objects of bundles that were lost and are there again: somebody put them back. Pure.
+/// Returns the objects of lost bundles that have reappeared in the bucket. Has no side effects.
 fn put_back(state: &State, found: &Inventory) -> Vec<(BundleId, LogIndex)> {
     let lost = state.absent_bundles();
     found.keys().filter(|(bundle, _)| lost.contains(bundle)).copied().collect()
@@ -107,7 +112,7 @@ fn objects(state: &State) -> impl Iterator<Item = (BundleId, LogIndex, u64)> {
     state.bundles().filter_map(|(id, row)| Some((*id, row.object?, row.facts.bytes)))
 }
 
-/// Whether there is anything to look for.
+/// Returns whether the bucket needs to be listed.
 fn is_used(state: &State) -> bool {
     let home = state.home();
     home.changed.get() != 0
@@ -117,13 +122,14 @@ fn is_used(state: &State) -> bool {
             || may_have_lost(state))
 }
 
-/// Whether a bundle is nowhere of which the bucket had an object: after a restore it may show it later.
+/// Returns whether a bundle without any copy once had an object. After a restore, that object may
+/// appear later.
 fn may_have_lost(state: &State) -> bool {
     let is_nowhere = |id| state.bundle(&id).is_some_and(BundleRow::is_nowhere);
     state.objects_to_delete().any(|(_, id)| is_nowhere(id))
 }
 
-/// Looks now and then, and when somebody asks, until it is dropped.
+/// Lists the bucket periodically and on request, until the future is dropped.
 pub(super) async fn keep(keeper: &Keeper) {
     let looks = &keeper.inner.looks;
     let clock = &keeper.inner.env.clock;
@@ -149,7 +155,7 @@ pub(super) async fn keep(keeper: &Keeper) {
             }
             Err(error) => {
                 tracing::warn!(%error, "cannot list the bucket's contents");
-                // How long it hung says nothing of the next one.
+                // The duration of a failed listing does not predict the next one.
                 let took = looks.last.borrow().took;
                 (Look { began_ms, at: None, doubted: Arc::default(), took }, REST_AFTER_ERROR)
             }
@@ -158,19 +164,20 @@ pub(super) async fn keep(keeper: &Keeper) {
         tokio::time::sleep(rest).await;
         let share = u32::try_from(known.len() / OBJECTS_PER_EVERY).unwrap_or(u32::MAX);
         let every = EVERY.saturating_mul(share.saturating_add(1));
-        // Either is a reason to look.
+        // Wake on a request or on the timeout.
         let _ = tokio::time::timeout(every, looks.asked.notified()).await;
     }
 }
 
 impl Keeper {
-    /// What the bucket holds, by a list that began after this was called; by the one before where lists take long. The
-    /// state that is read afterwards lacks what was found to be lost.
+    /// Returns a listing that began after this call, or the previous one if listings are slow. A
+    /// state that is read afterward reflects the losses that the listing found.
     pub(crate) async fn look_into_bucket(&self) -> Look {
         self.looked_into_bucket(Duration::ZERO).await
     }
 
-    /// The same, where one that began so long ago does.
+    /// Returns a listing that began at most `age_max` ago, or the previous one if listings are
+    /// slow.
     pub(crate) async fn looked_into_bucket(&self, age_max: Duration) -> Look {
         if !is_used(&self.inner.raft.local().state) {
             return Look::default();
@@ -188,22 +195,23 @@ impl Keeper {
             return before;
         }
         let looked = last.wait_for(|look| look.began_ms >= now_ms);
-        // One that is under way, the rest after it, and the one that was asked for.
+        // Allow for a listing in progress, the pause after it, and the requested listing.
         let usual = before.took * (REST_PER_WORK + 2);
         match tokio::time::timeout(usual + PATIENCE, looked).await {
             Ok(Ok(look)) => look.clone(),
-            // The bucket does not answer as it did: nobody knows what it holds now.
+            // The bucket is responding unusually slowly, so its contents are unknown.
             Ok(Err(_)) | Err(_) => Look::default(),
         }
     }
 
-    /// Lists the bucket and tells the fleet what is lost. Gives what was changed and is still to be read.
+    /// Lists the bucket and records lost objects. Returns the changed objects that still need
+    /// verification.
     async fn look_over(
         &self,
         state: &State,
         known: &mut Inventory,
     ) -> Result<BTreeSet<BundleId>, ApiError> {
-        // Another bucket, or a directory without its share, has lost nothing.
+        // Objects missing from the wrong bucket, or from an unmounted share, are not lost.
         self.reach_bucket().await?;
         let list = self.blocking("list-bucket", |inner| {
             inner.objects(LogIndex::new(0))?.inventory().map_err(store_error)
@@ -238,7 +246,7 @@ impl Keeper {
             self.report_lost_objects(lost).await?;
         }
         self.take_back(put_back(state, &found)).await;
-        // Until they are read they count as changed.
+        // They keep counting as changed until they are verified.
         for object in &doubted {
             if let Some(before) = known.get(object) {
                 found.insert(*object, *before);
@@ -248,7 +256,8 @@ impl Keeper {
         Ok(doubted.into_iter().map(|(bundle, _)| bundle).collect())
     }
 
-    /// Reads an object that a list called gone or changed.
+    /// Reads an object that the listing showed as missing or changed, and returns whether it is
+    /// lost.
     async fn is_lost(&self, (bundle, generation): (BundleId, LogIndex)) -> Result<bool, ApiError> {
         self.inner.forget_object(bundle, generation);
         let found = self.blocking("look-at-object", move |inner| {
@@ -262,7 +271,7 @@ impl Keeper {
     }
 
     async fn report_lost_objects(&self, lost: Vec<(BundleId, LogIndex)>) -> Result<(), ApiError> {
-        // It may have been taken away while it was looked at.
+        // The bucket may have been unmounted or replaced during the check.
         self.confirm_bucket().await?;
         let state = self.inner.raft.read().await?.state;
         let is_named = |(bundle, generation): &(BundleId, LogIndex)| {
@@ -283,7 +292,7 @@ impl Keeper {
         Ok(())
     }
 
-    /// Brings a lost bundle, of which the bucket has an object, to this node's disk.
+    /// Downloads a lost bundle, for which the bucket has an object, to this node's disk.
     async fn bring_from_bucket(
         &self,
         bundle: BundleId,
@@ -300,8 +309,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// Gives lost bundles that are in the bucket again the name that the log knows for copies; where bundles
-    /// are kept on disks, they are brought there.
+    /// Recovers lost bundles that reappeared in the bucket. They are copied to the name that the
+    /// log expects, or downloaded if bundles are stored on disk.
     async fn take_back(&self, found: Vec<(BundleId, LogIndex)>) {
         if found.is_empty() {
             return;
@@ -359,7 +368,8 @@ mod tests {
         let id = |byte| BundleId::from_bytes([byte; 32]);
         let object = |byte, bytes, mark| ((id(byte), LogIndex::new(7)), ObjectSeen { bytes, mark });
         let rows = (1..=5).map(|byte| (id(byte), LogIndex::new(7), 100));
-        // 1 as it was, 2 gone, 3 cut, 4 written anew with the same length, 5 new; 6 is nobody's.
+        // 1 is unchanged, 2 missing, 3 truncated, 4 rewritten with the same size, 5 new and 6
+        // unreferenced.
         let known: Inventory = (1..=4).map(|byte| object(byte, 100, 1)).collect();
         let found: Inventory = [
             object(1, 100, 1),

@@ -1,16 +1,17 @@
-//! Whose the bucket is: `strongroom.json` in it says so. Only an admin's word has it written. Whoever
-//! uses the bucket has to find it there: an empty directory where no share is mounted, or an
-//! endpoint that knows no object, must not pass for a bucket that lost everything, or take what is
-//! meant for it.
+//! The ownership marker `strongroom.json`, which identifies the fleet that a bucket belongs to.
+//!
+//! The marker is written only on an admin's command, and every use of the bucket checks it. An
+//! unmounted share or a wrong endpoint is therefore neither mistaken for an emptied bucket nor
+//! written to.
 
 use proto::ApiError;
 use proto_types::{Code, FleetId};
 use serde::{Deserialize, Serialize};
 use storage::bucket::Bucket;
 
-/// The object that says whose the bucket is.
+/// Name of the marker object.
 const MARKER: &str = "strongroom.json";
-/// No object has this name.
+/// An object name that never exists.
 const NOTHING: &str = "strongroom.none";
 const FORMAT: &str = "strongroom bucket";
 const MARKER_BYTES_MAX: usize = 4096;
@@ -23,10 +24,8 @@ struct Marker {
     fleet: FleetId,
 }
 
-/// Finds this fleet's mark.
-///
-/// # Errors
-/// Always `Unavailable`: whoever asks is served by another node, or later.
+/// Checks that the bucket has this fleet's marker. The error is always `Unavailable`, so that the
+/// client retries later or on another node.
 pub(super) fn find(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
     let found = read(bucket)?.ok_or_else(|| {
         ApiError::new(
@@ -42,7 +41,7 @@ pub(super) fn find(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
         .map_err(|error| ApiError::new(Code::Unavailable, error.to_string()))
 }
 
-/// Finds out whether a bucket may be marked as this fleet's.
+/// Checks that the bucket is unmarked or already belongs to this fleet.
 pub(super) fn require_free(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
     require_listable(bucket)?;
     read(bucket)?.map_or(Ok(()), |found| check(bucket, &found, fleet))
@@ -53,17 +52,19 @@ pub(super) fn require_listable(bucket: &Bucket) -> Result<(), ApiError> {
     bucket.check_listable().map_err(|error| failed(&error))
 }
 
-/// Marks a bucket as this fleet's, or finds out whose it is.
+/// Marks the bucket as this fleet's. Fails if it belongs to another fleet.
 pub(super) fn mark(bucket: &Bucket, fleet: FleetId) -> Result<(), ApiError> {
     if let Some(found) = read(bucket)? {
         return check(bucket, &found, fleet);
     }
-    // Else the first backup would be the first to miss the right to.
+    // Test the delete permission now, so that the first backup does not discover that it is
+    // missing.
     bucket.delete(NOTHING).map_err(|error| failed(&error))?;
     let marker = Marker { format: FORMAT.to_owned(), version: VERSION, fleet };
     let text = serde_json::to_vec_pretty(&marker).map_err(|error| failed(&error))?;
     bucket.put_new(MARKER, text).map_err(|error| failed(&error))?;
-    // It may be somebody else's, of this very moment; and who may write need not be allowed to read.
+    // Read it back: another fleet may have written concurrently, and write permission does not
+    // imply read permission.
     read(bucket)?.map_or_else(|| find(bucket, fleet), |found| check(bucket, &found, fleet))
 }
 
@@ -75,7 +76,7 @@ fn read(bucket: &Bucket) -> Result<Option<Vec<u8>>, ApiError> {
     }
 }
 
-/// Whether a mark is this fleet's.
+/// Checks that a marker belongs to this fleet.
 fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> {
     let found: Option<Marker> = serde_json::from_slice(found).ok();
     match found {
@@ -86,7 +87,7 @@ fn check(bucket: &Bucket, found: &[u8], fleet: FleetId) -> Result<(), ApiError> 
                 found.fleet
             ),
         )),
-        // No admin's word stands behind it.
+        // A marker of this version was not written on an admin's command.
         Some(found) if found.format == FORMAT && found.version < VERSION => Err(ApiError::new(
             Code::UnsupportedVersion,
             format!(
@@ -144,7 +145,7 @@ mod tests {
         mark(bucket, ours).unwrap();
         find(ours).unwrap();
         assert_eq!(mark(bucket, other).unwrap_err().code(), Code::WrongFleet);
-        // To an agent that word would mean that it is in the wrong fleet itself.
+        // An agent would take `WrongFleet` to mean that its own fleet is wrong.
         assert_eq!(find(other).unwrap_err().code(), Code::Unavailable);
     }
 }

@@ -1,6 +1,7 @@
-//! Tells people of a snapshot file of the replicated state that this node found damaged when it
-//! started. The node works all the same, on the one before and the log; but a disk that rots once
-//! rots again.
+//! Raises a finding for each Raft snapshot file that this node found damaged at startup.
+//!
+//! The node recovers from the previous snapshot and the log, but a disk that corrupted data once is
+//! likely to do so again.
 
 use coordinator_core::finding_kinds::SNAPSHOT_DAMAGED;
 use coordinator_core::{Command, Scope, Topic};
@@ -10,14 +11,14 @@ use storage::snapshots::DamagedSnapshot;
 
 use super::{Keeper, chain};
 
-/// Of the reason, which names a path of whatever length: with the words around it, less than the
-/// kilobyte that a finding may have.
+/// Maximum length of the reason, which includes a path of any length. It keeps the whole message
+/// under a finding's 1 KB limit.
 const REASON_BYTES_MAX: usize = 600;
 
 impl Keeper {
-    /// Raises a finding for each file that lies aside, and then removes the file.
+    /// Raises a finding for each quarantined file, and then deletes the file.
     pub(super) async fn report_snapshots(&self) -> Result<(), ApiError> {
-        // Waits while a snapshot is being published.
+        // Blocks while a snapshot is being published.
         let damaged = self.blocking("list-damaged", |inner| Ok(inner.snapshots.damaged())).await?;
         for snapshot in damaged {
             if !self.record_finding(finding(self.inner.this, &snapshot)).await {
@@ -97,7 +98,8 @@ mod tests {
         drop(store);
         disk.flip_bit(&newest, 100, 0).unwrap();
 
-        // The next snapshot often follows at once, and the node may end before it could tell.
+        // The next snapshot often follows immediately, and the node may stop before it reports the
+        // damage.
         let store = open(&disk);
         publish(&store, 30);
         assert_eq!(store.damaged().len(), 1);

@@ -1,5 +1,4 @@
-//! Streams bundles out: to clients, after this node has found its copy or the bucket's whole, and
-//! to peers.
+//! Streams bundles to clients and peers, after verifying this node's copy or the bucket's.
 
 use std::sync::Arc;
 
@@ -16,19 +15,19 @@ use super::{Inner, Keeper, chain, lock, store_error};
 use crate::service::ReceiverStreamOf;
 use crate::telemetry;
 
-/// Bytes of one message.
+/// Payload size of one message.
 const PIECE_BYTES: usize = 256 << 10;
-/// Messages between disk and network.
+/// Number of messages buffered between disk and network.
 const PIECES_IN_FLIGHT: usize = 2;
-/// A copy found whole this long ago is served without being read twice. Short, so that rot is
-/// found by whoever reads next; a client that opens a blob finds the rest by itself.
+/// How long a verified copy is served without being verified again. It is short so that the next
+/// read detects bit rot. A client detects any other corruption when it decrypts a blob.
 const VERIFIED_MS: u64 = 10_000;
-/// So many of them are remembered before the old ones are forgotten.
+/// Number of cached verifications at which expired ones are evicted.
 const VERIFIED_MAX: usize = 1024;
 
 impl Keeper {
-    /// Streams a range of a bundle. A copy that is missing or damaged here is brought from a peer
-    /// first (invariant B3).
+    /// Streams a range of a bundle. A missing or damaged local copy is first fetched from a peer
+    /// (invariant B3).
     pub(crate) async fn read(
         self,
         bundle: BundleId,
@@ -52,8 +51,8 @@ impl Keeper {
         }))
     }
 
-    /// Streams this node's copy to a peer that repairs its own. The peer checks the digest; a
-    /// damaged copy is reported here, and not sent.
+    /// Streams this node's copy to a peer for repair. The peer checks the digest. A damaged copy is
+    /// reported here and not sent.
     pub(crate) async fn send_copy(
         self,
         bundle: BundleId,
@@ -83,8 +82,8 @@ impl Keeper {
         .await
     }
 
-    /// Makes sure that a whole copy is here or in the bucket, and gives its length and the
-    /// generation of its object.
+    /// Ensures that an intact copy is on this node or in the bucket. Returns its size and the
+    /// generation of its object, if any.
     async fn whole(&self, bundle: BundleId) -> Result<(u64, Option<LogIndex>), ApiError> {
         let now = self.inner.env.clock.elapsed_millis();
         let fresh = lock(&self.inner.verified)
@@ -102,7 +101,7 @@ impl Keeper {
         Ok((self.length(bundle).await?, object))
     }
 
-    /// Reads a bundle whole and compares its digest. A damaged one is set aside.
+    /// Verifies a bundle's digest, and quarantines the bundle if it is damaged.
     pub(super) async fn verify(&self, bundle: BundleId) -> Result<bool, ApiError> {
         let damage = self
             .blocking("verify-bundle", move |inner| match inner.store.verify(&bundle) {
@@ -133,19 +132,19 @@ impl Keeper {
     ) -> ReceiverStreamOf<M> {
         let (sender, receiver) = mpsc::channel(PIECES_IN_FLIGHT);
         let keeper = self.clone();
-        // A task, and a blocking thread only for each read: a reader that does not read on holds
-        // no thread, of which there are a few hundred for all the node's disk work.
+        // Use a task, with a blocking thread only for each read. A stalled reader must not occupy
+        // one of the few hundred threads that do all disk work.
         self.inner.env.spawn.task(
             "read-bundle",
             Box::pin(async move {
                 let mut at = offset;
-                // An empty range still tells the length.
+                // An empty range still reports the size.
                 loop {
                     let length =
                         usize::try_from(end - at).map_or(PIECE_BYTES, |l| l.min(PIECE_BYTES));
                     let read = move |inner: &Arc<Inner>| {
                         match (inner.store.read_range(&bundle, at, length), object) {
-                            // In the bucket, perhaps only since a moment ago.
+                            // The bundle may have just moved to the bucket.
                             (Err(BundleError::NotFound { .. }), Some(generation)) => {
                                 let objects = inner.objects(generation)?;
                                 objects.read_range(&bundle, at, length).map_err(store_error)
@@ -158,7 +157,7 @@ impl Keeper {
                     let last = got == 0 || at + got >= end;
                     telemetry::read_bytes(got);
                     let item = piece.map(|p| message(Bytes::from(p))).map_err(Status::from);
-                    // A reader that has gone needs nothing more.
+                    // Stop if the reader has disconnected.
                     if sender.send(item).await.is_err() || last {
                         return;
                     }
@@ -171,14 +170,15 @@ impl Keeper {
 }
 
 impl Inner {
-    /// Puts a copy aside that a read found bad, and says what was wrong; nothing if it is good
-    /// after all: another reader may have had it repaired since, and the new copy must not go.
+    /// Verifies a suspect copy again, quarantines it if it is damaged, and returns the problem.
+    /// Returns `None` if it is intact, because another reader may have had it repaired and the new
+    /// copy must stay.
     fn put_aside(
         self: &Arc<Self>,
         bundle: BundleId,
         found: &BundleError,
     ) -> Result<Option<String>, ApiError> {
-        // Being written anew this very moment: not good yet, and not ours to touch.
+        // The bundle is being rewritten, so it is not usable yet and must not be touched.
         let Ok(_writing) = self.receiving(bundle) else { return Ok(Some(chain(found))) };
         match self.store.verify(&bundle) {
             Ok(()) => Ok(None),
@@ -192,7 +192,7 @@ impl Inner {
         }
     }
 
-    /// Remembers for a while that a copy was found whole.
+    /// Caches a successful verification.
     pub(super) fn remember_verified(&self, bundle: BundleId) {
         let now = self.env.clock.elapsed_millis();
         let mut verified = lock(&self.verified);

@@ -7,8 +7,9 @@ use proto_types::{BundleId, Code};
 use super::Keeper;
 
 impl Keeper {
-    /// Whether the bucket, this coordinator or a peer has a copy whose SHA-256 matches right now. Every
-    /// damaged copy that is found is quarantined and reported to the replicated state.
+    /// Returns whether the bucket, this coordinator or a peer currently has a copy whose SHA-256
+    /// matches. Every damaged copy that is found is quarantined and reported to the replicated
+    /// state.
     pub(crate) async fn read_back(&self, bundle: BundleId) -> Result<bool, ApiError> {
         let state = self.inner.raft.local().state;
         let Some(row) = state.bundle(&bundle) else { return Ok(false) };

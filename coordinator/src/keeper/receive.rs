@@ -1,4 +1,5 @@
-//! Writes one bundle to this node's disk: pieces in, digest checked, fsynced, then acknowledged.
+//! Receives a bundle on this node: writes its chunks, checks the digest and fsyncs before
+//! acknowledging it.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -16,37 +17,39 @@ use super::{Inner, Keeper, Pieces, Receiving, Upload};
 use crate::service::lease_gone;
 use crate::telemetry;
 
-/// A piece between network, disk and peers is at most this long, however long the message was.
+/// Maximum size of a chunk passed between network, disk and peers, regardless of the message size.
 const PIECE_BYTES: usize = 256 << 10;
-/// Pieces between network and disk: 8 MiB, enough to hide one slow write.
+/// Number of chunks buffered between network and disk: 8 MiB, enough to absorb one slow write.
 const PIECES_IN_FLIGHT: usize = 32;
-/// A sender from whom nothing comes for this long has gone, although its connection lives.
+/// Idle timeout after which a sender is considered gone, even if its connection is open.
 const SENDER_PATIENCE: Duration = Duration::from_secs(60);
 
-/// Between two questions whether an object that was written is wanted.
+/// Delay between attempts to determine whether a written object is still referenced.
 const SETTLE_PAUSE: Duration = Duration::from_secs(1);
 
-/// The writing end of a bundle on its way to this node's disk.
+/// Handle for feeding chunks to the thread that writes a bundle.
 pub(super) struct LocalCopy {
     pieces: mpsc::Sender<Bytes>,
     done: tokio::sync::oneshot::Receiver<Result<(), ApiError>>,
 }
 
 impl LocalCopy {
-    /// Hands a piece to the disk; false when the disk has given up, which `finish` explains.
+    /// Passes a chunk to the writer. Returns `false` if the writer has stopped; `finish` then
+    /// returns the error.
     pub(super) async fn write(&self, piece: Bytes) -> bool {
         self.pieces.send(piece).await.is_ok()
     }
 
-    /// Waits until everything is on stable storage under its name.
+    /// Waits until the bundle is on stable storage under its final name.
     pub(super) async fn finish(self) -> Result<(), ApiError> {
         drop(self.pieces);
         outcome(self.done).await
     }
 
-    /// Waits until what was handed over is written, and leaves it for a later continuation.
+    /// Waits until the queued chunks are written, and keeps the partial file so that the upload can
+    /// resume.
     pub(super) async fn abandon(self) {
-        // The writer sees too few bytes and keeps the partial; its error is what is expected.
+        // The writer gets too few bytes and keeps the partial file, so its error is expected.
         let _ = self.finish().await;
     }
 }
@@ -57,7 +60,7 @@ async fn outcome(
     done.await.unwrap_or_else(|_| Err(ApiError::new(Code::Internal, "the disk writer panicked")))
 }
 
-/// The same bytes in pieces of which the queues hold so many.
+/// Splits a stream into chunks of the size that the queues are dimensioned for.
 pub(super) fn cut(pieces: Pieces) -> Pieces {
     let parts = |mut piece: Bytes| {
         std::iter::from_fn(move || {
@@ -71,7 +74,7 @@ pub(super) fn cut(pieces: Pieces) -> Pieces {
     }))
 }
 
-/// The next piece of a stream, within a sender's patience.
+/// Returns the next chunk of a stream, or an error after the idle timeout.
 pub(super) async fn next_piece(pieces: &mut Pieces) -> Option<Result<Bytes, ApiError>> {
     tokio::time::timeout(SENDER_PATIENCE, pieces.next()).await.unwrap_or_else(|_| {
         Some(Err(ApiError::new(
@@ -84,8 +87,8 @@ pub(super) async fn next_piece(pieces: &mut Pieces) -> Option<Result<Bytes, ApiE
 }
 
 impl Keeper {
-    /// Begins to write a bundle at `offset`; the bytes before are here already. Whole, it is in
-    /// the ledger, too, whether or not anybody still waits.
+    /// Starts writing a bundle at `offset`; the earlier bytes are already on disk. A completed
+    /// bundle is recorded in the ledger even if the caller has gone.
     pub(super) fn begin_local(
         &self,
         receiving: &Arc<Receiving>,
@@ -99,8 +102,8 @@ impl Keeper {
         })
     }
 
-    /// The same into the bucket, under an announced name; read back at the end, and looked after
-    /// when nobody waits any more.
+    /// Starts writing a bundle to the bucket under its announced name. The object is read back at
+    /// the end, and is deleted if unreferenced even if the caller has gone.
     pub(super) fn begin_object(&self, receiving: &Arc<Receiving>, upload: Upload) -> LocalCopy {
         let generation = upload.lease_index;
         let copy = self.begin_copy(receiving, move |receiving, pieces| {
@@ -146,14 +149,14 @@ impl Keeper {
             Box::new(move || {
                 let result = write(&receiving, receiver);
                 drop(receiving);
-                // Nobody waits any more when the request was cancelled; the partial stays.
+                // If the request was canceled, the receiver is gone and the partial file stays.
                 let _ = report.send(result);
             }),
         );
         LocalCopy { pieces, done }
     }
 
-    /// Takes a copy that another coordinator sends under an upload lease, and acknowledges it.
+    /// Stores and acknowledges a copy that another coordinator sends under an upload lease.
     pub(crate) async fn store_copy(&self, upload: Upload, pieces: Pieces) -> Result<(), ApiError> {
         let mut pieces = cut(pieces);
         self.inner.raft.applied(upload.lease_index).await?;
@@ -181,8 +184,8 @@ impl Keeper {
         self.acknowledge_one(upload.lease, upload.bundle).await
     }
 
-    /// Notes in the ledger for which upload a bundle is being written, before its first byte is,
-    /// so that what an ended upload left behind is found again.
+    /// Records in the ledger which upload a bundle belongs to. This happens before the first byte
+    /// is written, so that the leftovers of an ended upload can be found.
     pub(super) async fn note_claim(&self, upload: Upload) -> Result<(), ApiError> {
         self.blocking("note-claim", move |inner| {
             let claim =
@@ -192,7 +195,7 @@ impl Keeper {
         .await
     }
 
-    /// Tells that a bundle is here, whole, and just compared with its name.
+    /// Records that a bundle was just stored and verified against its ID.
     pub(super) fn stored(&self, bundle: BundleId, bytes: u64, way: &'static str) {
         self.inner.remember_verified(bundle);
         telemetry::bundle_stored(bundle, bytes, way);
@@ -210,7 +213,7 @@ fn write(
         if result.as_ref().is_err_and(is_fatal)
             && let Err(error) = store.abandon(&bundle)
         {
-            // What is there may be in the page cache only: the next process must not build on it.
+            // The data may be only in the page cache, so the next process must not resume from it.
             tracing::warn!(%error, "cannot clean up after a failed write");
         }
         inner.wrote(result)
@@ -235,7 +238,7 @@ fn write(
                 format!("bundle {} is longer than the declared {bytes} bytes", bundle.short()),
             ));
         }
-        // What an earlier try brought is not written twice.
+        // Skip the bytes that an earlier attempt already wrote.
         let known = usize::try_from(have.saturating_sub(at)).unwrap_or(usize::MAX);
         if let Some(new) = piece.get(known..).filter(|new| !new.is_empty()) {
             wrote(store.write(&bundle, have, new).map(|()| 0))?;
@@ -252,8 +255,8 @@ fn write(
             ),
         ));
     }
-    // Checks the digest, fsyncs file and directory: after this it survives a power cut (R2). Of an
-    // object, reads it back.
+    // Checks the digest and fsyncs the file and directory, so that the bundle survives a power
+    // failure (R2). A bucket object is read back instead.
     wrote(store.finish(&bundle, bytes).map(|()| 0)).map(drop)
 }
 

@@ -1,4 +1,4 @@
-//! Brings a bundle that this node should have and has not, or not whole, from a peer.
+//! Repairs a missing or damaged bundle by fetching it from a peer or the bucket.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -15,14 +15,14 @@ use crate::peers::Peer;
 use crate::service::core_request;
 use crate::telemetry;
 
-/// A peer that sends nothing for this long has gone, although its connection lives.
+/// Idle timeout after which a peer is considered gone, even if its connection is open.
 const PEER_PATIENCE: Duration = Duration::from_secs(30);
 
-/// How long a read or a commit waits for a bundle that somebody else is bringing here. Less than a
-/// client waits for an answer before it turns to the next coordinator.
+/// How long a read or commit waits for a bundle that another task is writing. It is shorter than a
+/// client's timeout for trying the next coordinator.
 const ARRIVAL_PATIENCE: Duration = Duration::from_secs(5);
 
-/// Where a copy may come from.
+/// A place to fetch a copy from.
 enum Source {
     Peer(NodeId, Box<Peer>),
     Object(LogIndex, u64),
@@ -42,18 +42,18 @@ async fn next_message(
 }
 
 impl Keeper {
-    /// Brings one bundle from whichever peer has a good copy. Goes on when the caller has gone, so
-    /// that a request whose time is over finds more done when it comes again.
+    /// Fetches a bundle from any source that has an intact copy. If none has, the error includes
+    /// the last source's error.
     ///
-    /// # Errors
-    /// The last peer's, when none has.
+    /// The repair continues if the caller is canceled, so that a request that timed out finds
+    /// progress on retry.
     pub(crate) async fn repair(&self, bundle: BundleId) -> Result<(), ApiError> {
         let (report, done) = tokio::sync::oneshot::channel();
         let keeper = self.clone();
         self.inner.env.spawn.task(
             "repair-bundle",
             Box::pin(async move {
-                // Nobody may wait any more.
+                // The caller may have been canceled.
                 let _ = report.send(keeper.repair_now(bundle).await);
             }),
         );
@@ -62,11 +62,8 @@ impl Keeper {
         })
     }
 
-    /// The same for somebody who waits: where the bundle is being written here already, by another
-    /// read, a repair or an upload, that is waited for instead of refused.
-    ///
-    /// # Errors
-    /// As [`Self::repair`]; `BUSY` when the other one takes long.
+    /// Like [`Self::repair`], but waits if another read, repair or upload is already writing the
+    /// bundle. Fails with `BUSY` if that takes too long.
     pub(super) async fn bring(&self, bundle: BundleId) -> Result<(), ApiError> {
         let deadline = tokio::time::Instant::now() + ARRIVAL_PATIENCE;
         loop {
@@ -80,10 +77,11 @@ impl Keeper {
         }
     }
 
-    /// Waits until nobody writes the bundle on this node.
+    /// Waits until no task on this node is writing the bundle.
     async fn arrival_ends(&self, bundle: BundleId) {
         loop {
-            // Before the look, so that an end right after it is not missed.
+            // Register before checking, so that a write that ends right after the check is not
+            // missed.
             let ended = self.inner.received.notified();
             if !lock(&self.inner.receiving).contains(&bundle) {
                 return;
@@ -94,7 +92,7 @@ impl Keeper {
 
     async fn repair_now(&self, bundle: BundleId) -> Result<(), ApiError> {
         let receiving = self.receiving(bundle)?;
-        // Somebody else brought it, or it was here and only the ledger did not say so.
+        // Another task fetched it, or it was on disk but missing from the ledger.
         let here = self.blocking("find-held", move |inner| {
             let size = inner.store.size(&bundle).map_err(store_error)?;
             size.map(|bytes| inner.note_held(bundle, bytes)).transpose()
@@ -105,7 +103,7 @@ impl Keeper {
         let state = self.inner.raft.local().state;
         let row = state.bundle(&bundle);
         let bytes = row.map(|row| row.facts.bytes);
-        // Those that are known to have it first, then the bucket, then everybody else.
+        // Try the known holders first, then the bucket, then the other peers.
         let mut peers: Vec<(NodeId, Peer)> = self.inner.peers.all_for_bundles().collect();
         peers.sort_by_key(|(node, _)| !row.is_some_and(|row| row.holders.contains(node)));
         let known = peers
@@ -130,7 +128,8 @@ impl Keeper {
                             return Ok(());
                         }
                         Err(error) if error.code() == Code::NoSpace => return Err(error),
-                        // Looked for again and told to the fleet, which would wait for it for ever.
+                        // Check the object again and record its loss. Otherwise the fleet would
+                        // wait for it forever.
                         Err(error)
                             if matches!(
                                 error.code(),
@@ -152,7 +151,7 @@ impl Keeper {
                     drop(receiving);
                     return Ok(());
                 }
-                // Ours, not the peer's: no other peer could help.
+                // This node's disk is full, so another peer cannot help.
                 Err(error) if error.code() == Code::NoSpace => return Err(error),
                 Err(error) => last = Some(error),
             }
@@ -178,7 +177,7 @@ impl Keeper {
         expected: Option<u64>,
     ) -> Result<u64, ApiError> {
         let bundle_id = Bytes::copy_from_slice(receiving.bundle.as_bytes());
-        // The peer reads its whole copy before it answers.
+        // The peer verifies its whole copy before it responds.
         let limit = Self::copy_limit(expected.unwrap_or(0));
         let call = peer.fetch_bundle(v1::FetchBundleRequest { bundle_id });
         let answer = tokio::time::timeout(limit, call).await.map_err(|_| silent(limit))?;
@@ -211,7 +210,7 @@ impl Keeper {
         Ok(bytes)
     }
 
-    /// Makes sure that this node has a bundle of an upload that was taken by another.
+    /// Ensures that this node has a bundle that was uploaded through another coordinator.
     pub(crate) async fn ensure_here(
         &self,
         bundle: BundleId,
@@ -224,9 +223,9 @@ impl Keeper {
         }
         self.note_claim(Upload { lease, lease_index: index, bundle, bytes: 0, offset: 0 }).await?;
         match self.bring(bundle).await {
-            // It has been arriving for long.
+            // Another task has been writing it for too long.
             Err(error) if error.code() == Code::Busy => Err(error),
-            // This node's own trouble, not the bundle's.
+            // The problem is with this node, not with the bundle.
             Err(error) if matches!(error.code(), Code::NoSpace | Code::LocalIo) => Err(error),
             Err(_) => Err(ApiError::new(
                 Code::BundleNotDurable,
@@ -239,9 +238,9 @@ impl Keeper {
         }
     }
 
-    /// Tells people that a bundle could not be repaired, or that it could at last.
+    /// Raises a finding if a bundle could not be repaired, and clears it once it is repaired.
     pub(super) async fn report_damage(&self, bundle: BundleId, damaged: bool) {
-        // Nobody has a copy of one whose point has just gone.
+        // A bundle whose backup was just pruned is expected to have no copies.
         let damaged = damaged && self.inner.raft.local().state.is_needed(&bundle);
         let (this, bundle) = (self.inner.this, bundle.short());
         let finding = Topic::new(&BUNDLE_DAMAGED, Scope::Node(this), &bundle);
@@ -256,8 +255,8 @@ impl Keeper {
         }
     }
 
-    /// Has a finding raised or cleared, and says whether it was. What fails is tried again with
-    /// the next round.
+    /// Proposes a finding change and returns whether it was applied. The next round retries
+    /// failures.
     pub(super) async fn record_finding(&self, command: Command) -> bool {
         match self.inner.raft.propose(core_request(None, command)).await {
             Ok((Outcome::Refused(refusal), _)) => {

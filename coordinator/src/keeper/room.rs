@@ -1,5 +1,7 @@
-//! Whether this node's disk has room for bundles, and for how long still; and who hears of it: the leader, which then lets
-//! none come by the log, and people.
+//! Monitors this node's free disk space and forecasts when it will run out.
+//!
+//! Users are warned through findings. A full disk is also reported to the leader, which then stops
+//! accepting inline bundles.
 
 mod pace;
 
@@ -16,30 +18,32 @@ use storage::space::{SpaceSample, read_samples, write_samples};
 use super::{Inner, Keeper, lock, store_error};
 use crate::telemetry;
 
-/// Part of the reserve that must be free beyond it before people hear that there is room again.
+/// The disk-full finding clears once free space exceeds the reserve by the reserve divided by this
+/// value.
 const CLEAR_PART: u64 = 10;
 
 const HOUR_MS: u64 = 3_600_000;
 const DAY_MS: u64 = 24 * HOUR_MS;
-/// Between two samples of how much is free, which are kept for ten days.
+/// Interval between free space samples. Samples are kept for ten days.
 const SAMPLE_EVERY_MS: u64 = HOUR_MS;
 const SAMPLES_KEPT_MS: u64 = 10 * DAY_MS;
-/// The pace of the last days counts where it is faster than that of all.
+/// Length of the recent window, whose rate is used if it is faster than the overall rate.
 const RECENT_MS: u64 = 5 * DAY_MS;
-/// Between two looks at whether a sample is due: the wall clock may be set.
+/// Interval between checks of whether a sample is due. Polling is needed because the wall clock may
+/// be changed.
 const LOOK_EVERY_MS: u64 = 60_000;
-/// People hear this long before the disk is full,
+/// The finding is raised when the disk is forecast to be full within this time.
 const AHEAD_MS: u64 = 28 * DAY_MS;
-/// and that it is not any more once it has so much time.
+/// The finding is cleared when the forecast exceeds this time.
 const CLEAR_AHEAD_MS: u64 = 35 * DAY_MS;
-/// Where hardly a file more can be made there is no room either; see `Disk::free_bytes`.
+/// A disk with almost no free inodes also counts as full; see `Disk::free_bytes`.
 const FILES_PART: u64 = 100;
-/// The default policy, in one line.
+/// The default retention policy on one line.
 const POLICY: &str = "{name: everywhere, clusters: {}, keep: {last: 10, within: 2d, hourly: 72, daily: 30, weekly: 12, \
                       monthly: 12, yearly: 3}}";
 
-/// Why a coordinator ended, with a code of its own where its disk is full: whoever starts the service again is not to
-/// give up, since that ends by itself.
+/// Gives a coordinator's exit error its own code if the disk is full. The condition is temporary,
+/// so a service manager should keep restarting it.
 pub(crate) fn ended_by_full_disk(error: ApiError, room: &ReservedDisk) -> ApiError {
     if !matches!(error.code(), Code::Internal | Code::NoSpace) || !room.is_out_of_room() {
         return error;
@@ -55,7 +59,8 @@ pub(crate) fn ended_by_full_disk(error: ApiError, room: &ReservedDisk) -> ApiErr
 }
 
 impl Keeper {
-    /// How much room there is. The leader hears whether with its next roll call.
+    /// Returns the free disk space. The next peer heartbeat reports to the leader whether the disk
+    /// is full.
     pub(super) async fn space(&self) -> Result<Space, ApiError> {
         let space = self.blocking("read-space", |inner| inner.store.space().map_err(store_error));
         let space = space.await?;
@@ -64,7 +69,7 @@ impl Keeper {
         Ok(space)
     }
 
-    /// Tells the metrics of the disk. What cannot be read stays as it was.
+    /// Updates the disk metrics. Values that cannot be read stay unchanged.
     pub(crate) async fn tell_of_disk(&self, reserve_bytes: u64) {
         let look = move |disk: &ReservedDisk| {
             let dir = disk.dir();
@@ -78,13 +83,13 @@ impl Keeper {
         }
     }
 
-    /// Whether there is room for what is still to come of a bundle.
+    /// Returns whether the rest of a bundle fits on the disk.
     pub(super) async fn fits(&self, bundle: BundleId, bytes: u64) -> Result<bool, ApiError> {
         let (here, is_whole) = self.upload_offset(bundle).await?;
         Ok(is_whole || self.space().await?.has_room_for(bytes.saturating_sub(here)))
     }
 
-    /// Refuses bytes that come by the log where they would touch the reserve, as uploads are refused.
+    /// Rejects an inline bundle that would use the disk reserve, as uploads are rejected.
     pub(crate) async fn require_room(&self, id: BundleId, bytes: u64) -> Result<(), ApiError> {
         let space = self.space().await?;
         if space.has_room_for(bytes) {
@@ -94,8 +99,8 @@ impl Keeper {
         Err(store_error(BundleError::NoSpace { id, free_bytes, reserve_bytes }))
     }
 
-    /// Tells people that the disk takes no bundles any more, or again. `lacks_room`: there is one that should be here
-    /// and does not fit.
+    /// Raises or clears the disk-full finding. `lacks_room` means that a required bundle does not
+    /// fit.
     pub(super) async fn report_room(&self, space: Space, lacks_room: bool) {
         let this = self.inner.this;
         let finding = Topic::of_node(&DISK_FULL, this);
@@ -115,7 +120,7 @@ impl Keeper {
 }
 
 impl Keeper {
-    /// How long the disk lasts, by the last look at it.
+    /// Returns the latest disk usage forecast.
     pub(crate) fn outlook(&self) -> Option<v1::DiskOutlook> {
         lock(&self.inner.outlook).map(|outlook| v1::DiskOutlook {
             free_inodes: outlook.free_files,
@@ -124,8 +129,8 @@ impl Keeper {
         })
     }
 
-    /// Takes the room that is kept for the log and the state, where there is enough, and tells people in time when the
-    /// disk will be full.
+    /// Allocates the space reserved for the log and the state if possible, updates the forecast,
+    /// and raises a finding before the disk fills up.
     pub(super) async fn look_ahead(&self, space: Space) -> Result<(), ApiError> {
         let now_ms = self.inner.env.clock.elapsed_millis();
         let looked = self.inner.looked_ahead.load(Ordering::Relaxed);
@@ -160,7 +165,7 @@ impl Keeper {
 }
 
 impl Inner {
-    /// How long the disk lasts. That nothing can be told is no reason to end.
+    /// Computes the disk usage forecast. A failure is logged and is not fatal.
     fn outlook(&self, space: Space) -> Option<Outlook> {
         let (disk, dir) = (&self.room, self.room.dir());
         if let Err(error) = disk.hold(space.reserve_bytes) {
@@ -187,20 +192,20 @@ impl Inner {
     }
 }
 
-/// What a disk can run out of.
+/// A resource that a disk can run out of.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 enum Scarce {
     Bytes,
     Files,
 }
 
-/// Whether a sample is due, without those that are old, or of a clock that was ahead. Pure.
+/// Drops samples that are too old or in the future, and returns whether a new sample is due.
 fn is_due(samples: &mut Vec<SpaceSample>, now: LogTime) -> bool {
     samples.retain(|sample| sample.at <= now && now.millis_since(sample.at) <= SAMPLES_KEPT_MS);
     samples.last().is_none_or(|last| now.millis_since(last.at) >= SAMPLE_EVERY_MS)
 }
 
-/// How long a disk lasts.
+/// A forecast of when a disk runs out of bytes and inodes.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Outlook {
     free_files: Option<u64>,
@@ -209,7 +214,8 @@ pub(super) struct Outlook {
 }
 
 impl Outlook {
-    /// What ends first, and in how many milliseconds, if that is within the horizon.
+    /// Returns the resource that runs out first and the milliseconds until then, if that is within
+    /// the horizon.
     fn scarce(self, horizon_ms: u64) -> Option<(Scarce, u64)> {
         let bytes = self.bytes_end_in_ms.map(|ms| (ms, Scarce::Bytes));
         let first =
@@ -218,12 +224,12 @@ impl Outlook {
     }
 }
 
-/// As far as these samples tell. Pure.
+/// Computes the forecast from the samples. Has no side effects.
 fn outlook(samples: &[SpaceSample], reserve_bytes: u64, free_files: Option<u64>) -> Outlook {
     let at = |sample: &SpaceSample| sample.at.as_millis();
     let bytes = samples.iter().map(|s| (at(s), s.free_bytes.saturating_sub(reserve_bytes)));
     let bytes: Vec<_> = bytes.collect();
-    // The first of them may be of another disk.
+    // The earliest samples may come from a different disk.
     let files = samples.iter().filter_map(|s| Some((at(s), s.free_files?)));
     let files: Vec<_> = files.collect();
     let most = files.iter().map(|(_, files)| *files).max().unwrap_or(0);
@@ -237,7 +243,8 @@ fn outlook(samples: &[SpaceSample], reserve_bytes: u64, free_files: Option<u64>)
     Outlook { free_files, bytes_end_in_ms: end(&bytes), files_end_in_ms: end(&files) }
 }
 
-/// In words that change a few times only until then: each is a log entry.
+/// Builds the finding. The time is rounded to a few steps, because every change of the text is a
+/// log entry.
 fn filling(topic: &Topic, node: u64, what: Scarce, in_ms: u64, state: &State) -> RaiseFinding {
     let days = in_ms / DAY_MS;
     let time = match [10, 7, 5, 3, 2].into_iter().find(|known| days >= *known) {
@@ -275,7 +282,7 @@ fn filling(topic: &Topic, node: u64, what: Scarce, in_ms: u64, state: &State) ->
     ))
 }
 
-/// Whether there is room, for people. Pure.
+/// Returns whether the disk counts as having free space for the finding, with hysteresis.
 const fn has_room(space: Space, was_full: bool) -> bool {
     space.has_room_for(if was_full { space.reserve_bytes / CLEAR_PART } else { 0 })
 }
@@ -303,7 +310,7 @@ mod tests {
         let days = |samples: &[SpaceSample], reserve| {
             outlook(samples, reserve, None).scarce(AHEAD_MS).map(|(what, ms)| (what, ms / DAY_MS))
         };
-        // 24 bytes and 240 files a day.
+        // Uses 24 bytes and 240 inodes per day.
         let both: Vec<_> = (0..=168).map(|h| sample(h, 300 - h, Some(100_000 - 10 * h))).collect();
         assert_eq!(days(&both, 0), Some((Scarce::Bytes, 5)));
         assert_eq!(days(&both, 50), Some((Scarce::Bytes, 3)));
@@ -311,12 +318,12 @@ mod tests {
         assert_eq!(days(&files, 0), Some((Scarce::Files, 3)));
         let uncounted: Vec<_> = (0..=168).map(|h| sample(h, 9000, None)).collect();
         assert_eq!(days(&uncounted, 0), None);
-        // Weeks ahead, and not months.
+        // Warns weeks ahead, but not months.
         let slow =
             |left: u64| (0..=240).map(|h| sample(h, left + 240 - h, None)).collect::<Vec<_>>();
         assert_eq!(days(&slow(27 * 24), 0), Some((Scarce::Bytes, 27)));
         assert_eq!(days(&slow(30 * 24), 0), None);
-        // What began four days ago.
+        // The growth began four days ago.
         let new: Vec<_> =
             (0..=240_u64).map(|h| sample(h, 200 - h.saturating_sub(144), None)).collect();
         assert_eq!(days(&new, 0), Some((Scarce::Bytes, 4)));

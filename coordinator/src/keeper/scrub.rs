@@ -1,5 +1,5 @@
-//! Reads every bundle again and repairs what is not good: on demand at full speed, by itself
-//! each week at a bounded rate.
+//! Scrubbing: verifies every bundle and repairs damaged or missing ones. It runs at full speed on
+//! demand, and automatically each week at a limited rate.
 
 use std::time::Duration;
 
@@ -16,18 +16,18 @@ use crate::config::ScrubConfig;
 use crate::service::ReceiverStreamOf;
 use crate::telemetry;
 
-/// Progress messages that a slow reader may lag behind.
+/// Number of progress messages buffered for a slow reader.
 const MESSAGES_IN_FLIGHT: usize = 64;
-/// Pause between two looks for bundles that are due.
+/// Interval between checks for bundles that are due.
 const ROUND: Duration = Duration::from_secs(60);
 
-/// After each bundle, however small: others want the disk, too.
+/// Minimum pause after each bundle, to leave disk time for other work.
 const PAUSE_MIN: Duration = Duration::from_millis(2);
 
-/// Bundles looked at in one round: forty million in a week.
+/// Number of bundles per round, which allows forty million per week.
 const BATCH: usize = 4096;
 
-/// What one bundle turned out to be.
+/// The result of scrubbing one bundle.
 enum Found {
     Good,
     Damaged { repaired: bool },
@@ -40,7 +40,7 @@ impl Found {
     }
 }
 
-/// Where a bundle is to be read.
+/// The locations at which a bundle must be verified.
 struct Places {
     disk: bool,
     /// The generation of its object in the bucket.
@@ -48,7 +48,7 @@ struct Places {
 }
 
 impl Keeper {
-    /// Scrubs everything that the state says this node should have, and everything it has.
+    /// Scrubs every bundle that this node holds or should hold, and streams the progress.
     pub(crate) fn scrub_progress(self) -> ReceiverStreamOf<v1::PeerScrubProgress> {
         let (sender, receiver) = mpsc::channel(MESSAGES_IN_FLIGHT);
         let spawn = self.inner.env.spawn.clone();
@@ -56,7 +56,7 @@ impl Keeper {
             "scrub",
             Box::pin(async move {
                 if let Err(error) = self.scrub_all(&sender).await {
-                    // A reader that has gone hears nothing.
+                    // The client may have disconnected.
                     let _ = sender.send(Err(error.into())).await;
                 }
             }),
@@ -79,7 +79,7 @@ impl Keeper {
             if let Some(generation) = places.object
                 && !self.scrub_object(bundle, generation).await?
             {
-                // A copy on a disk is what it is made anew from.
+                // A disk copy can be used to recreate the object.
                 let repaired = places.disk && !found.is_lost();
                 found = Found::Damaged { repaired };
             }
@@ -100,7 +100,7 @@ impl Keeper {
             report.checked += 1;
             if report.checked.is_multiple_of(16) && progress.send(Ok(report.clone())).await.is_err()
             {
-                // Nobody listens any more; what was begun is finished all the same.
+                // Finish the scrub even if the client has disconnected.
                 tracing::debug!("the client disconnected; the scrub continues");
             }
         }
@@ -109,7 +109,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// All bundles that points need, and where this node should find each.
+    /// Returns all bundles that backups need, with the locations at which this node should find
+    /// each.
     async fn to_scrub(&self) -> Result<Vec<(BundleId, Places)>, ApiError> {
         let state = self.inner.raft.read().await?.state;
         let places =
@@ -117,7 +118,7 @@ impl Keeper {
         Ok(state.bundles().map(|(id, row)| (*id, places(row))).collect())
     }
 
-    /// Whether this node should have a copy, or is known for one.
+    /// Returns whether this node should have a copy or is recorded as having one.
     pub(super) fn is_holder(&self, state: &State, row: &BundleRow) -> bool {
         state.wants_copies(row) || row.holders.contains(&self.inner.this)
     }
@@ -127,7 +128,8 @@ impl Keeper {
         state.bundle(&bundle).is_some_and(|row| self.is_holder(&state, row))
     }
 
-    /// Whether the copy is good. One that was removed this very moment was.
+    /// Returns whether the copy is intact. A copy that was just removed on purpose counts as
+    /// intact.
     async fn verify_held(&self, bundle: BundleId) -> Result<bool, ApiError> {
         match self.verify(bundle).await {
             Err(error) if error.code() == Code::BundleNotFound => Ok(!self.should_hold(bundle)),
@@ -135,8 +137,8 @@ impl Keeper {
         }
     }
 
-    /// Brings a good copy, or says what is in the way. Where another repair or an upload is at it for long, that one
-    /// tells how it ends.
+    /// Repairs the bundle and returns the error code on failure. If another repair or an upload is
+    /// still writing it, that task reports the result.
     async fn bring_back(&self, bundle: BundleId) -> Option<Code> {
         self.bring(bundle).await.err().map(|error| error.code()).filter(|code| *code != Code::Busy)
     }
@@ -144,7 +146,8 @@ impl Keeper {
     async fn scrub_one(&self, bundle: BundleId) -> Result<Found, ApiError> {
         let mut problem = None;
         let found = if !self.holds(bundle).await? {
-            // Removed since it was found due: its upload ended, or it went into the bucket.
+            // It was removed after being selected, because its upload ended or it moved to the
+            // bucket.
             if !self.should_hold(bundle) {
                 return Ok(Found::Good);
             }
@@ -164,14 +167,15 @@ impl Keeper {
             problem = self.bring_back(bundle).await;
             Found::Damaged { repaired: problem.is_none() }
         };
-        // Also of a good one: what was told of it before is over. That there is no room is told otherwise.
+        // An intact bundle also clears an earlier finding. A lack of disk space has its own
+        // finding.
         if problem != Some(Code::NoSpace) {
             self.report_damage(bundle, found.is_lost()).await;
         }
         Ok(found)
     }
 
-    /// Reads what is due, slowly, for ever.
+    /// Scrubs the bundles that are due at a limited rate. Never returns.
     pub(crate) async fn scrub_by_itself(&self, env: &Env, config: ScrubConfig) {
         let interval_ms = config.interval_hours * 3_600_000;
         loop {
@@ -197,8 +201,8 @@ impl Keeper {
     }
 }
 
-/// Whether a copy is to be read again. One that was read in the future was read by a clock that was
-/// ahead: nobody knows when.
+/// Returns whether a copy is due for scrubbing. A scrub time in the future came from a fast clock
+/// and is treated as unknown.
 fn is_due(last_scrubbed: Option<LogTime>, now: LogTime, interval_ms: u64) -> bool {
     last_scrubbed.is_none_or(|at| at > now || now.millis_since(at) >= interval_ms)
 }

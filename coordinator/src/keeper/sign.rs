@@ -1,6 +1,8 @@
-//! Whether this node's bucket is the one that the other coordinators have. It leaves a sign there and asks them
-//! whether they see it. A share that one of them has not mounted, a copy of it, or another endpoint in its config may
-//! hold the fleet's mark and every object: only what has just been written tells them apart.
+//! Checks that this node uses the same bucket as the other coordinators, by writing a probe file
+//! and asking whether they see it.
+//!
+//! An unmounted share, a copy of the bucket or another endpoint may contain the fleet's marker and
+//! every object. Only a fresh write distinguishes them.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -15,26 +17,27 @@ use storage::bucket::{Bucket, BucketError};
 
 use super::{Inner, Keeper, chain};
 
-/// Below it each node has a directory for its signs.
+/// Prefix under which each node has a directory for its probes.
 const SIGNS: &str = "signs";
 const TEXT: &[u8] = b"Left for the other coordinators, who look whether they see it.\n";
-/// A peer whose bucket does not answer in this time says nothing.
+/// Timeout for a peer's response. A peer that times out is not counted.
 const ASK_DEADLINE: Duration = Duration::from_secs(5);
-/// Who only looks need not ask anew when that was done so lately.
+/// How long read-only callers may reuse the last result.
 const RECENT_MS: u64 = 10_000;
-/// Some stores show elsewhere a little later what was written.
+/// Number of attempts, because some stores take time to make a write visible to others.
 const LOOKS: u32 = 3;
 const LOOK_PAUSE: Duration = Duration::from_millis(500);
 
-/// What this node left, and what became of it.
+/// This node's current probe and the last result.
 #[derive(Default)]
 pub(super) struct Sign {
     left: Option<u128>,
-    /// When the others were last asked, in elapsed milliseconds, and who has another bucket.
+    /// When the peers were last asked, in elapsed milliseconds, and which of them use a different
+    /// bucket.
     last: Option<(u64, Vec<NodeId>)>,
 }
 
-/// Who sees a sign, and who does not. Those who cannot look are in neither.
+/// The nodes that do and do not see a probe. Nodes that cannot check are in neither set.
 #[derive(Debug, Default)]
 struct Answers {
     yes: BTreeSet<NodeId>,
@@ -42,8 +45,8 @@ struct Answers {
 }
 
 impl Answers {
-    /// Whether it is the fleet's bucket that the sign was left in: most voters see it, or nobody says no. Two places
-    /// never have both a majority. Pure.
+    /// Returns whether the probe is in the fleet's bucket: a quorum sees it, or no voter denies it.
+    /// Two different buckets can never both have a quorum.
     fn agree(&self, voters: &Voters) -> bool {
         self.no.is_disjoint(&voters.all()) || voters.have_majority(&self.yes)
     }
@@ -61,8 +64,8 @@ fn failed(error: &BucketError) -> ApiError {
     ApiError::new(Code::Unavailable, format!("{}; check the [bucket] section", chain(error)))
 }
 
-/// Leaves a new sign in place of the one before. In a full bucket, which holds what it holds, that one stays, and the
-/// error comes with it.
+/// Writes a new probe and deletes the previous ones. If the write fails, as in a full bucket,
+/// returns the previous probe together with the error.
 fn leave(
     bucket: &Bucket,
     node: NodeId,
@@ -71,7 +74,7 @@ fn leave(
 ) -> Result<(u128, Option<ApiError>), ApiError> {
     let left = match before {
         Some(sign) => vec![sign],
-        // After a start, or where nobody waited for the end.
+        // The previous probe is unknown after a restart or a canceled call.
         None => {
             let listed = bucket.list(&directory(node)).map_err(|error| failed(&error))?;
             let names = listed.iter().filter_map(|object| object.name.rsplit('/').next());
@@ -108,17 +111,19 @@ impl Inner {
 }
 
 impl Keeper {
-    /// Whether this node's bucket is the fleet's, for who only looks into it.
+    /// Checks that this node's bucket is the fleet's. A recent result is reused, which is enough
+    /// for read-only callers.
     pub(super) async fn reach_bucket(&self) -> Result<(), ApiError> {
         self.require_same(self.bucket_strangers(false).await?)
     }
 
-    /// The same for who tells the fleet what is there, or is not: what the others see counts from now on.
+    /// Checks with a fresh probe that this node's bucket is the fleet's. Use this before recording
+    /// objects as present or lost.
     pub(crate) async fn confirm_bucket(&self) -> Result<(), ApiError> {
         self.require_same(self.bucket_strangers(true).await?)
     }
 
-    /// The same of one that is not marked as the fleet's yet.
+    /// Checks with a fresh probe that the coordinators share a bucket that has no marker yet.
     pub(super) async fn confirm_unmarked(&self) -> Result<(), ApiError> {
         self.require_same(self.strangers(true).await?)
     }
@@ -137,7 +142,7 @@ impl Keeper {
         ))
     }
 
-    /// In words, who does not see what this node writes.
+    /// Formats a message that lists the nodes that cannot see this node's writes.
     pub(super) fn told_apart(&self, strangers: &[NodeId]) -> String {
         let nodes: Vec<String> = strangers.iter().map(|node| format!("node {node}")).collect();
         format!(
@@ -148,7 +153,8 @@ impl Keeper {
         )
     }
 
-    /// Who has another bucket than this node, whose own is marked as the fleet's; nobody where most have the same.
+    /// Checks the fleet's marker, then returns the nodes that use a different bucket. The list is
+    /// empty if a quorum shares this node's bucket.
     pub(super) async fn bucket_strangers(&self, is_told: bool) -> Result<Vec<NodeId>, ApiError> {
         self.blocking("look-at-bucket", |inner| inner.find_mark()).await?;
         self.strangers(is_told).await
@@ -162,7 +168,7 @@ impl Keeper {
         }
         let asked_ms = clock.elapsed_millis();
         let since_ms = if is_told { asked_ms } else { asked_ms.saturating_sub(RECENT_MS) };
-        // One asks at a time, and who waited meanwhile takes over the answer.
+        // Only one probe runs at a time, and callers that waited reuse its result.
         let mut sign = self.inner.sign.lock().await;
         if let Some((_, strangers)) =
             sign.last.as_ref().filter(|(began_ms, _)| *began_ms > since_ms)
@@ -175,7 +181,8 @@ impl Keeper {
         let (left, unwritten) = leaving.await?;
         sign.left = Some(left);
         if let Some(error) = unwritten {
-            // What a copy may hold, too, is good enough for a look and is not remembered.
+            // A copy of the bucket could also contain the old probe, so the result serves only
+            // read-only callers and is not cached.
             return if is_told { Err(error) } else { Ok(self.who_lacks(left, &voters).await) };
         }
         let strangers = self.who_lacks(left, &voters).await;
@@ -183,7 +190,7 @@ impl Keeper {
         Ok(strangers)
     }
 
-    /// Who does not see a sign, unless most do.
+    /// Returns the nodes that do not see a probe, or none if a quorum sees it.
     async fn who_lacks(&self, sign: u128, voters: &Voters) -> Vec<NodeId> {
         let mut look = 1;
         loop {
@@ -209,7 +216,8 @@ impl Keeper {
                 let message = message.clone();
                 async move {
                     let call = tokio::time::timeout(ASK_DEADLINE, peer.sees_sign(message)).await;
-                    // Not reached, without a bucket that answers, or of a program that knows no signs.
+                    // No answer means that the peer is unreachable, its bucket is unresponsive, or
+                    // its version has no probes.
                     (node, call.ok().and_then(Result::ok).map(|reply| reply.into_inner().seen))
                 }
             })
@@ -228,7 +236,7 @@ impl Keeper {
         answers
     }
 
-    /// Whether this node sees in its bucket what that one left.
+    /// Returns whether this node's bucket contains the probe that `node` wrote.
     pub(crate) async fn sees_sign(&self, node: NodeId, sign: u128) -> Result<bool, ApiError> {
         self.blocking("look-for-sign", move |inner| {
             let store = inner.objects(LogIndex::new(0))?;

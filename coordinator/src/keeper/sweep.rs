@@ -1,5 +1,5 @@
-//! The keeper's housekeeping after every change of the state: fetches what is missing, tells the
-//! fleet what this node holds, and removes what ended uploads left behind and what no point needs.
+//! Bundle housekeeping after every state change: fetches missing bundles, reports the bundles that
+//! this node holds, and deletes unreferenced bundles and the leftovers of ended uploads.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,26 +19,27 @@ use super::{Inner, Keeper, lock, store_error};
 use crate::service::core_request;
 use crate::telemetry;
 
-/// Changes that come together are looked at together.
+/// Delay that batches changes arriving close together.
 const DEBOUNCE: Duration = Duration::from_millis(300);
-/// A look at many bundles takes long, and uploads wait for parts of it: it is to take a tenth of
-/// the time.
+/// Ratio of idle time to work, so that housekeeping takes a tenth of the time. Scanning many
+/// bundles is slow and partly blocks uploads.
 const REST_PER_WORK: u32 = 9;
-/// A repair takes long, too, and is no reason to leave the next one for later.
+/// Maximum pause, so that a slow repair does not postpone the next one.
 const REST_MAX: Duration = Duration::from_secs(2);
-/// Even without a change, what failed is tried again.
+/// Interval at which failed work is retried even without a state change.
 const ROUND: Duration = Duration::from_secs(10);
-/// How long the fleet knows of what the log has brought only that a majority has it.
+/// Interval for reporting inline bundles. Until then, the state records only that a quorum has
+/// them.
 const NAME_EVERY_MS: u64 = 10_000;
 
-/// What stands of removed nodes: neither they nor anybody else takes it back any more.
+/// Returns the findings of removed nodes, which those nodes can no longer clear.
 pub(crate) fn left_behind(state: &State) -> Vec<FindingKey> {
     let is_left =
         |key: &&FindingKey| matches!(key.scope, Scope::Node(node) if state.was_removed(node));
     state.findings().map(|(key, _)| key).filter(is_left).cloned().collect()
 }
 
-/// Keeps house and books until it is dropped.
+/// Runs bundle housekeeping and ledger flushing until the future is dropped.
 pub(crate) async fn keep_house(keeper: Keeper) {
     tokio::join!(keep_bundles(&keeper), keeper.keep_books());
 }
@@ -52,7 +53,7 @@ async fn keep_bundles(keeper: &Keeper) {
                 () = keeper.inner.wake.notified() => {}
             }
         };
-        // Either is a reason to look.
+        // Wake on a change, on a request or on the timeout.
         let _ = tokio::time::timeout(ROUND, woken).await;
         tokio::time::sleep(DEBOUNCE).await;
         let began = keeper.inner.env.clock.elapsed_millis();
@@ -64,22 +65,22 @@ async fn keep_bundles(keeper: &Keeper) {
     }
 }
 
-/// What the fleet needs, and what is here.
+/// The replicated state and the bundles that this node holds.
 struct Look {
     state: Arc<State>,
-    /// With their bytes.
+    /// The held bundles, with their sizes.
     held: BTreeMap<BundleId, u64>,
 }
 
 impl Look {
-    /// What should be here and is not, with its bytes. Of what nobody has there is nothing to fetch; that is the leader's
-    /// to report.
+    /// Returns the bundles that this node should fetch, with their sizes. Bundles without any copy
+    /// are excluded; the leader reports those.
     fn missing(&self) -> Vec<(BundleId, u64)> {
         let bundles = self.wanted().filter(|(_, row)| !row.is_nowhere());
         bundles.map(|(id, row)| (*id, row.facts.bytes)).collect()
     }
 
-    /// How many of them nobody has.
+    /// Returns the number of required bundles that have no copy anywhere.
     fn lost(&self) -> u64 {
         self.wanted().filter(|(_, row)| row.is_nowhere()).count() as u64
     }
@@ -92,7 +93,7 @@ impl Look {
 
 impl Keeper {
     async fn round(&self) -> Result<(), ApiError> {
-        // Also where there is no leader, and all else has to wait.
+        // Update the disk space first, because the remaining steps need a leader.
         self.space().await?;
         self.remove_abandoned().await?;
         let mut look = self.look().await?;
@@ -100,11 +101,11 @@ impl Keeper {
         let mut missing = 0;
         let mut lacks_room = false;
         for (bundle, bytes) in absent.iter().copied() {
-            // One that is being written is not missing.
+            // A bundle that is being written is not missing.
             if lock(&self.inner.receiving).contains(&bundle) {
                 continue;
             }
-            // No peer need read a copy for which there is no room. Smaller ones may have some.
+            // Do not make a peer read a copy that does not fit. Smaller bundles may still fit.
             if !self.fits(bundle, bytes).await? {
                 lacks_room = true;
                 missing += 1;
@@ -114,13 +115,13 @@ impl Keeper {
             if repaired.as_ref().is_err_and(|error| error.code() == Code::NoSpace) {
                 lacks_room = true;
                 missing += 1;
-                // A peer sent a good copy.
+                // A peer has an intact copy.
                 self.report_damage(bundle, false).await;
                 continue;
             }
             let is_busy = repaired.as_ref().is_err_and(|error| error.code() == Code::Busy);
             if is_busy || !self.inner.raft.local().state.is_needed(&bundle) {
-                // It is arriving this very moment, or its point has gone meanwhile.
+                // The bundle is being written, or its backup was pruned in the meantime.
                 continue;
             }
             missing += u64::from(repaired.is_err());
@@ -129,7 +130,7 @@ impl Keeper {
         let space = self.space().await?;
         self.report_room(space, lacks_room).await;
         self.look_ahead(space).await?;
-        // Some of them may have arrived meanwhile, by a repair or by themselves.
+        // Some bundles may have arrived in the meantime, through a repair or an upload.
         if !absent.is_empty() {
             look = self.look().await?;
         }
@@ -141,8 +142,8 @@ impl Keeper {
         Ok(())
     }
 
-    /// What was told of a damaged bundle ends where this node needs it no more: its cluster was deleted, or it went
-    /// into the bucket.
+    /// Clears the damage findings of bundles that this node no longer needs, for example because
+    /// their cluster was deleted or they moved to the bucket.
     async fn forget_damage(&self, state: &State) {
         let told = state.findings_of(Scope::Node(self.inner.this)).map(|(key, _)| key);
         let mut told: Vec<&FindingKey> =
@@ -158,7 +159,8 @@ impl Keeper {
         }
     }
 
-    /// The state first: what it says is here was here before it said so.
+    /// Reads the state before the ledger, so that every bundle that the state attributes to this
+    /// node was stored before the listing.
     async fn look(&self) -> Result<Look, ApiError> {
         let state = self.inner.raft.local().state;
         let held = self.blocking("list-held", |inner| inner.noted(inner.ledger.bundles())).await?;
@@ -166,11 +168,12 @@ impl Keeper {
         Ok(Look { state, held })
     }
 
-    /// Tells the fleet what this node has that it is not known for, and the other way round.
+    /// Records the differences between this node's bundles and the holders in the state.
     async fn record_holdings(&self, look: &Look) -> Result<(), ApiError> {
         let Look { state, held } = look;
-        // Who has what the log has brought is not asked at once: together it costs less, and until
-        // then it is known that a majority has it. A change of the voters waits for the names.
+        // Inline bundles are reported in batches, which is cheaper, and a quorum is known to have
+        // them in the meantime. A voter change needs the exact holders, so they are then reported
+        // immediately.
         let in_log_too = state.change().is_some()
             || !state.home().settled
             || self.inner.env.clock.elapsed_millis()
@@ -209,12 +212,13 @@ impl Keeper {
         Ok(())
     }
 
-    /// Removes what uploads left that have ended without a commit (invariant B2): under the gate,
-    /// by the state as applied here, never by a clock.
+    /// Deletes the leftovers of uploads that ended without a commit (invariant B2). The decision is
+    /// made under the gate from the applied state, never from a clock.
     async fn remove_abandoned(&self) -> Result<(), ApiError> {
-        // A node that has just started may not have applied yet what it acknowledged before: a
-        // lease that it does not know may still lie ahead in its log. After a linearizable read
-        // it has applied everything that was committed, so such a lease has truly ended.
+        // A node that just started may not have applied the entries for uploads that it
+        // acknowledged earlier, so an unknown lease may still be ahead in its log. After a
+        // linearizable read, all committed entries are applied and an unknown lease has really
+        // ended.
         let view = self.inner.raft.read().await?;
         let started = *self.inner.started.get_or_init(|| view.applied);
         let gate = self.inner.gate.clone().lock_owned().await;
@@ -231,9 +235,11 @@ impl Keeper {
     }
 }
 
-/// Under the gate. What is here is listed before the state is looked at: whatever is listed came
-/// in under a lease that the state knows by then, or knows to be over. Gives what was
-/// removed, and what else is here that no point needs.
+/// Deletes abandoned bundles. Returns them, along with the other local bundles that no backup
+/// needs. The caller must hold the gate.
+///
+/// Files are listed before the state is read, so the state knows of every listed file's lease,
+/// whether it is live or has ended.
 fn remove_abandoned(
     inner: &Arc<Inner>,
     started: LogIndex,
@@ -241,8 +247,8 @@ fn remove_abandoned(
     let claims = inner.noted(inner.ledger.all_claims())?;
     let held = inner.noted(inner.ledger.bundles())?;
     let partials = inner.store.partials().map_err(store_error)?;
-    // Listed between the two as well: what the log has just brought is here, and the state that
-    // needs it follows.
+    // List these before reading the state too, because inline bundles are written just before the
+    // state that references them is published.
     let arriving = inner.carried.arriving();
     let state = inner.raft.local().state;
 
@@ -257,19 +263,20 @@ fn remove_abandoned(
             unwanted.insert(claim.bundle);
         }
     }
-    // Without a claim, as after the ledger was lost: nobody is uploading anything, so nobody can
-    // be about to commit it.
+    // Partial files may lack a claim, for example after the ledger was lost. With no upload in
+    // progress, none can be about to be committed.
     if state.uploads().next().is_none() && state.restore().is_none() {
         unwanted.extend(partials.iter().map(|partial| partial.id));
     }
-    // In a large fleet somebody always uploads; but who began after this process did has his claims.
+    // A large fleet always has uploads in progress, but those that began after this process started
+    // have their claims.
     let mut unneeded = Vec::new();
     if state.uploads().all(|(_, lease)| lease.index > started) && state.restore().is_none() {
         let held = held.iter().map(|(bundle, _)| *bundle);
         unneeded.extend(held.filter(|id| state.bundle(id).is_none() && !unwanted.contains(id)));
     }
     let mut removed = Vec::new();
-    // In the bucket, and so are all others: the copies here may go (invariant B1).
+    // Once all bundles are in the bucket, the local copies can be deleted (invariant B1).
     unwanted.extend(held.iter().map(|(bundle, _)| *bundle).filter(|id| state.is_released(id)));
     for bundle in unwanted {
         if arriving.contains(&bundle) || (state.is_needed(&bundle) && !state.is_released(&bundle)) {
@@ -286,7 +293,7 @@ fn remove_abandoned(
             ended.remove(&claim.lease);
         }
     }
-    // Uploads to the bucket that are over: what they hold in memory.
+    // Free the memory held by bucket uploads that have ended.
     if let Some(bucket) = &inner.bucket {
         for (bundle, generation) in bucket.begun() {
             let is_copy = state.home().copies == generation;

@@ -1,5 +1,7 @@
-//! Files of bundles that no point needs any more leave this node's disk (B2): some at a time, since
-//! uploads wait for the gate, and each by the state and the claims as they are under it.
+//! Garbage collection of bundle files that no backup needs (invariant B2).
+//!
+//! Files are deleted in small batches, because uploads wait for the gate. Each batch rechecks the
+//! state and the claims while holding it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -10,13 +12,13 @@ use proto_types::BundleId;
 use super::{Inner, Keeper, lock};
 use crate::telemetry;
 
-/// Files that go while the gate is held once.
+/// Number of files deleted per acquisition of the gate.
 const AT_ONCE: usize = 32;
-/// Then the rest of the housekeeping has its turn.
+/// Time budget, after which the rest of the housekeeping runs.
 const TURN_MS: u64 = 10_000;
 
 impl Keeper {
-    /// Removes those of these that nobody needs or claims.
+    /// Deletes those of the given bundles that are neither needed nor claimed.
     pub(super) async fn remove_unneeded(&self, bundles: &[BundleId]) -> Result<(), ApiError> {
         let clock = &self.inner.env.clock;
         let (until, mut removed) = (clock.elapsed_millis() + TURN_MS, 0);
@@ -39,8 +41,8 @@ impl Keeper {
     }
 }
 
-/// Under the gate. Claims are listed before the state is looked at: what was committed between the
-/// two is needed by then.
+/// Deletes one batch. The caller must hold the gate. Claims are listed before the state is read, so
+/// a bundle committed in between shows as needed.
 fn remove(inner: &Arc<Inner>, bundles: &[BundleId]) -> Result<u64, ApiError> {
     let claims = inner.noted(inner.ledger.all_claims())?;
     let claimed: BTreeSet<BundleId> = claims.iter().map(|claim| claim.bundle).collect();
@@ -56,8 +58,8 @@ fn remove(inner: &Arc<Inner>, bundles: &[BundleId]) -> Result<u64, ApiError> {
 }
 
 impl Inner {
-    /// Under the gate: all that is here of a bundle goes. Not one that is being written: its writer wakes
-    /// the housekeeping again.
+    /// Deletes all local data of a bundle. The caller must hold the gate. Returns `false` if the
+    /// bundle is being written; its writer wakes the housekeeping again.
     pub(super) fn remove(self: &Arc<Self>, bundle: BundleId) -> Result<bool, ApiError> {
         let Ok(_writing) = self.receiving(bundle) else { return Ok(false) };
         self.wrote(self.store.abandon(&bundle))?;

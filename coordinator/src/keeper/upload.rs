@@ -1,6 +1,7 @@
-//! Takes a bundle from an agent and spreads it: to this node's disk and, while it arrives, to
-//! the other coordinators. Answered when a majority of the voters has it on stable storage; or
-//! when the bucket has it, where bundles are kept in one.
+//! Receives a bundle from an agent, writes it to disk and streams it to the other coordinators.
+//!
+//! The upload succeeds once a quorum of voters has the bundle on stable storage or, if bundles are
+//! stored in a bucket, once the bucket has it.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -23,22 +24,22 @@ use super::{Keeper, Pieces, Receiving, Upload};
 use crate::peers::Peer;
 use crate::telemetry;
 
-/// Messages between a peer's queue and its call: what waits does so in the queue.
+/// Number of messages buffered between a peer's queue and its call. Buffering belongs in the queue.
 const MESSAGES_IN_CALL: usize = 1;
-/// Once a majority has it, the rest may still join the commit's list of holders for this long:
-/// far less than a log entry of their own costs.
+/// Extra time after a quorum for the remaining peers to be listed as holders in the commit. It
+/// costs much less than a separate log entry.
 const STRAGGLER_GRACE: Duration = Duration::from_millis(20);
-/// A copy that makes no progress at all ends after this.
+/// Base timeout for copying a bundle to a peer.
 const COPY_DEADLINE: Duration = Duration::from_secs(60);
 
 type CopyResult = (NodeId, Result<(), ApiError>);
 
 impl Keeper {
-    /// Takes a bundle. `pieces` begin at `upload.offset`.
+    /// Stores and replicates a bundle whose `pieces` begin at `upload.offset`, and returns its
+    /// holders.
     ///
-    /// # Errors
-    /// When the stream breaks (what arrived stays for a continuation), the digest is another,
-    /// the disk is full, or no majority is reached.
+    /// Fails if the stream breaks, the digest does not match, the disk is full or no quorum is
+    /// reached. The bytes received before a broken stream are kept for resuming.
     pub(crate) async fn upload(
         &self,
         upload: Upload,
@@ -112,12 +113,12 @@ impl Keeper {
                 }
             }
         };
-        // Who does not make it in time goes on by itself and reports later.
+        // Slower peers finish in the background and report their copies later.
         let _ = tokio::time::timeout(STRAGGLER_GRACE, straggle).await;
         Ok(holders.into_iter().collect())
     }
 
-    /// From the agent's stream to the disk and to the peers' queues.
+    /// Forwards the agent's stream to the disk and to the peers' queues.
     async fn receive(
         &self,
         receiving: &Arc<Receiving>,
@@ -146,8 +147,8 @@ impl Keeper {
                 fan_out.send(&piece).await;
             }
         }
-        // The peers that have everything sync while this node does; the others wait until the bundle is
-        // whole here. What ends their streams is the end of the queues.
+        // Closing the queues ends the peers' streams. Peers that have all the data sync in parallel
+        // with this node; for a resumed upload, they wait until the bundle is complete here.
         let waiting = (upload.offset > 0).then_some(fan_out);
         let stored = local.finish().await;
         drop(waiting);
@@ -166,7 +167,7 @@ impl Keeper {
             let Lane { pieces, left_behind } = fan_out.add(node);
             let keeper = self.clone();
             let (report, done) = tokio::sync::oneshot::channel();
-            // A task of its own: a copy goes on when the agent was already answered.
+            // Use a separate task, so that the copy continues after the agent has its response.
             self.inner.env.spawn.task(
                 "copy-bundle",
                 Box::pin(async move {
@@ -186,7 +187,7 @@ impl Keeper {
         (fan_out, results)
     }
 
-    /// Sends a whole bundle to one peer: as it comes, or from the disk once it is whole.
+    /// Sends a bundle to one peer, either as it arrives or from disk once it is complete.
     async fn copy_to(
         &self,
         mut peer: Peer,
@@ -194,9 +195,9 @@ impl Keeper {
         from_disk: bool,
         mut live: mpsc::Receiver<Bytes>,
     ) -> Result<(), ApiError> {
-        // A continuation or a repeat: the peer may lack bytes from before. Wait until the bundle
-        // is whole here (the queue is closed then), and send it from the disk. The peer is called
-        // only then: it does not wait for long.
+        // For a resumed or repeated upload, the peer may lack earlier bytes. Wait until the queue
+        // closes, which means that the bundle is complete, and send it from disk. Call the peer
+        // only then, because it has an idle timeout.
         let mut whole = None;
         if from_disk {
             while live.recv().await.is_some() {}
@@ -230,7 +231,7 @@ impl Keeper {
                 }
             }
         };
-        // The peer's answer ends both: it may refuse before it has read everything.
+        // The peer may reject the copy before it has read everything, which ends both futures.
         let call = peer.store_bundle(ReceiverStream::new(receiver));
         let both = async { tokio::join!(feed, call).1 };
         tokio::time::timeout(Self::copy_limit(upload.bytes), both)
@@ -240,7 +241,7 @@ impl Keeper {
             .map(drop)
     }
 
-    /// A minute, and a second more for each MiB: slower than that is as good as gone.
+    /// Returns the timeout for copying a bundle: one minute, plus one second per MiB.
     pub(super) fn copy_limit(bytes: u64) -> Duration {
         COPY_DEADLINE + Duration::from_secs(bytes >> 20)
     }

@@ -1,39 +1,39 @@
-//! Which recovery points to export, and what they lack. A choice over the state and a word about
-//! each bundle, so that it can be tested without a disk.
+//! Selects the backups to export and finds their missing bundles. Bundle checks are passed in as a
+//! callback, so the selection can be tested without a disk.
 
 use coordinator_core::{Cluster, PointRow, State};
 use proto::ApiError;
 use proto_types::{BundleId, Code, LogTime, Sequence};
 
-/// Which points of a cluster.
+/// Specifies which backups of a cluster to select.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Which {
-    /// The newest complete one, committed at or before this time if one is given. A proved one
-    /// where there is any.
+    /// The newest backup with intact bundles, optionally committed at or before this time. A
+    /// complete backup is preferred.
     Newest(Option<LogTime>),
-    /// This one.
+    /// The backup with this sequence number.
     Sequence(Sequence),
-    /// Every one.
+    /// All backups.
     All,
 }
 
-/// A bundle that a point needs and that is not here, or not whole.
+/// A required bundle that is missing or damaged in this directory.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Lack {
-    /// The bundle.
+    /// The bundle's ID.
     pub bundle: BundleId,
-    /// config, key, manifest or wraps.
+    /// The bundle's kind: `config`, `key`, `manifest` or `wraps`.
     pub kind: &'static str,
-    /// Length of its file, as committed.
+    /// File size as committed.
     pub bytes: u64,
-    /// What is wrong, in words.
+    /// Description of the problem.
     pub what: &'static str,
 }
 
 type Incomplete<'a> = (&'a PointRow, Vec<Lack>);
 
-/// Complete points, and those that were passed over because they lack something; newest first.
-/// `problem` says of a bundle and its committed length what is wrong with it.
+/// Returns the backups with intact bundles and those skipped for missing or damaged bundles, each
+/// newest first. `problem` checks one bundle, given its committed size.
 pub(super) fn choose<'a>(
     state: &'a State,
     cluster: &Cluster,

@@ -1,29 +1,29 @@
-//! The tests in a policy file: what its author expects it to mean for the fleet's clusters.
+//! The tests in a policy file, which assert the retention that applies to the fleet's clusters.
 
 use coordinator_core::{Cluster, Plan, Policies, Rule, Selector, State};
 use proto_types::count;
 
 use super::Problem;
 
-/// One test.
+/// One test in a policy file.
 #[derive(Debug, Clone)]
 pub(super) struct Expectation {
     pub(super) line: u32,
     pub(super) of: Of,
-    /// Exactly these numbers, whatever the other rules have.
+    /// The exact values expected for these rules. Other rules are not checked.
     pub(super) keep: Vec<(Rule, u64)>,
 }
 
-/// Whom it is about.
+/// The clusters that a test applies to.
 #[derive(Debug, Clone)]
 pub(super) enum Of {
     Cluster(String),
-    /// All of these, and so many at least.
+    /// All clusters that match the selector, and the minimum number that must match.
     Clusters(Selector, u64),
 }
 
 impl Expectation {
-    /// Why it does not hold, where it does not.
+    /// Returns the reason if the test fails.
     pub(super) fn failure(&self, policies: &Policies, state: &State) -> Option<Problem> {
         let what = match &self.of {
             Of::Cluster(name) => match state.cluster_named(name) {

@@ -1,5 +1,6 @@
-//! YAML as a tree of texts with their lines. A label is text, whatever it looks like: `no`, `1.10` and
-//! `007` stay as they were written.
+//! Parses YAML into a tree of strings with line numbers.
+//!
+//! Scalars keep their source text, so labels such as `no`, `1.10` and `007` stay as written.
 
 use std::fmt;
 
@@ -8,7 +9,7 @@ use serde_saphyr::{Location, Spanned};
 
 use super::Problem;
 
-/// A value, and where it stands.
+/// A YAML value and its line number.
 #[derive(Debug)]
 pub(super) struct Node {
     pub(super) line: u32,
@@ -31,7 +32,7 @@ pub(super) fn parse(text: &str) -> Result<Node, Problem> {
         serde_saphyr::from_str_with_options(text, options).map_err(|error| {
             let said = error.without_snippet().to_string();
             let said = said.split(" at line ").next().unwrap_or_default();
-            // What follows is advice to programmers.
+            // Drop the parts of the message that are advice for programmers.
             let said = said
                 .split([',', ';'])
                 .filter(|part| !part.contains("Options") && !part.contains("_options"));
@@ -67,10 +68,10 @@ fn node(parsed: Spanned<Parsed>, text: &str) -> Node {
     Node { line: line(parsed.defined), value }
 }
 
-/// As the library gives it.
+/// A value as the YAML library returns it.
 enum Parsed {
     Nothing,
-    /// What it took for a number or a truth.
+    /// A scalar that the library parsed as a number or boolean.
     Typed,
     Text(String),
     List(Vec<Spanned<Self>>),

@@ -1,4 +1,5 @@
-//! From the tree of a policy file to what it says. It goes on after a problem, so that people hear of all.
+//! Converts a policy file's YAML tree to policies. It continues after a problem, so that all
+//! problems are reported together.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -25,7 +26,7 @@ struct Reader {
     problems: Vec<Problem>,
 }
 
-/// The values of a map by their keys, each with the line of its key.
+/// The values of a YAML map by key, each with the line of its key.
 struct Fields<'a> {
     line: u32,
     of: &'static str,
@@ -38,7 +39,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// Somebody's text in a message.
+/// Quotes and truncates user input for an error message.
 fn quoted(text: &str) -> String {
     format!("{:?}", &text[..text.floor_char_boundary(64)])
 }
@@ -121,7 +122,8 @@ impl Reader {
         Some(PolicyFile { policies, tests })
     }
 
-    /// By the table in the program, so that every coordinator reads a file alike.
+    /// Resolves a time zone from the bundled database, so that all coordinators read a file
+    /// identically.
     fn zone(&mut self, node: &Node) -> Option<Zone> {
         let name = self.text(node, "time_zone")?;
         let zone = TimeZoneDatabase::bundled().get(name).ok().filter(|zone| !zone.is_unknown());
@@ -190,7 +192,7 @@ impl Reader {
         })
     }
 
-    /// Each with its number and its line.
+    /// Parses the rules, each with its value and line.
     fn rules(&mut self, node: &Node) -> Option<Vec<(Rule, u64, u32)>> {
         let fields = self.fields(node, "keep", &Rule::ALL.map(Rule::as_str))?;
         let read = |rule: Rule| {
@@ -206,8 +208,8 @@ impl Reader {
 
     fn seconds(&mut self, node: &Node) -> Option<u64> {
         let text = self.text(node, "within")?;
-        // Elsewhere `6m` is half a year. To take it for minutes would lose nearly all.
-        // After hours or before seconds, as in Go's `720h0m0s`, it can only mean minutes.
+        // Other tools read `6m` as six months, and reading it as minutes would prune almost
+        // everything. After hours or before seconds, as in Go's `720h0m0s`, `m` is unambiguous.
         let units = text.split(|c: char| !c.is_alphabetic()).filter(|unit| !unit.is_empty());
         let units: Vec<&str> = units.collect();
         let is_minutes = units.windows(2).any(|pair| matches!(pair, ["h", "m"] | ["m", "s"]));

@@ -37,7 +37,7 @@ fn kept(file: &PolicyFile, with: &str) -> String {
     }
 }
 
-/// A file with one policy.
+/// Returns a file with one policy.
 fn one(clusters: &str, keep: &str) -> String {
     format!("version: 1\npolicies:\n  - name: a\n    clusters: {clusters}\n    keep: {keep}\n")
 }
@@ -186,7 +186,7 @@ fn a_test_that_fails_refuses_the_file() {
     }
 }
 
-/// The reader names the keys that it takes when it refuses one.
+/// The error for an unknown key lists the accepted keys, which this test compares with the schema.
 #[test]
 fn the_schema_has_the_keys_that_are_read() {
     let schema: serde_json::Value = serde_json::from_str(SCHEMA).unwrap();

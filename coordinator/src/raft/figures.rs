@@ -1,4 +1,4 @@
-//! What metrics say of Raft itself.
+//! Raft statistics for metrics: replication lag, quorum acknowledgments and elections.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,17 +12,17 @@ use proto_types::NodeId;
 use super::node::RaftNode;
 use crate::telemetry;
 
-/// What a leader knows of its followers.
+/// A leader's view of its followers.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct LeaderFigures {
-    /// How long ago a majority last acknowledged that it leads; `None` before the first time.
+    /// Time since a quorum last acknowledged this leader, or `None` if none has yet.
     pub(crate) quorum_ack_age: Option<Duration>,
-    /// Entries that each other member is behind.
+    /// Replication lag of each other member, in entries.
     pub(crate) lag: BTreeMap<NodeId, u64>,
 }
 
 impl RaftNode {
-    /// Of this node, if it leads.
+    /// Returns this node's statistics, which are meaningful only on the leader.
     pub(crate) fn leader_figures(&self) -> LeaderFigures {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let last = metrics.last_log_index.unwrap_or(0);
@@ -31,7 +31,7 @@ impl RaftNode {
             replication.filter(|(node, _)| *node != self.this.get()).map(|(node, matched)| {
                 (NodeId::new(node), last.saturating_sub(matched.map_or(0, |id| id.index())))
             });
-        // Nobody is asked where this node alone is a majority.
+        // A node that is a quorum on its own needs no acknowledgment.
         let is_alone = self.membership().voters.have_majority(&[self.this].into());
         let acked = metrics.last_quorum_acked.map(|at| at.elapsed());
         LeaderFigures {
@@ -42,20 +42,20 @@ impl RaftNode {
 }
 
 impl LeaderFigures {
-    /// Whether a majority has answered lately; `None` before it was heard at all.
+    /// Returns whether a quorum has responded within the timeout, or `None` if it never has.
     pub(crate) fn has_majority(&self, patience: Duration) -> Option<bool> {
         self.quorum_ack_age.map(|age| age <= patience)
     }
 }
 
-/// Counts elections, each once: its votes are asked for peer by peer.
+/// Counts each election once, although votes are requested from each peer separately.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Elections {
     last_term: Arc<AtomicU64>,
 }
 
 impl Elections {
-    /// A vote is asked for in this term.
+    /// Records a vote request in this term.
     pub(super) fn asks(&self, term: u64) {
         if self.last_term.fetch_max(term, Ordering::Relaxed) < term {
             telemetry::election_started(term);

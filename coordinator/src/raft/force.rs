@@ -1,5 +1,5 @@
-//! The log entries that make a stopped node the only voter: a membership of it alone, what its disk
-//! holds, and the command that removes all others. Made here, written by `crate::recover`.
+//! Builds the log entries that make a stopped node the only voter: a single-node membership, the
+//! bundles on its disk, and the command that removes all other nodes. `crate::recover` writes them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -15,8 +15,8 @@ use storage::raft_types::{
 
 use crate::config::Member;
 
-/// A vote of its own in a term after any that this node knows, and entries behind the last one:
-/// the membership, then the commands.
+/// Returns a vote for this node in a term above any that it knows, and the entries to append: the
+/// membership, then the commands.
 pub(crate) fn entries_of_one(
     this: NodeId,
     member: &Member,
@@ -32,7 +32,7 @@ pub(crate) fn entries_of_one(
     let membership = Membership::new(vec![only], BTreeMap::from([(this.get(), node)]))
         .map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
     let commands = commands.into_iter().map(|command| {
-        // Whoever has the node's files: nobody authenticated them.
+        // The actor is an unauthenticated user with access to the node's files.
         let actor = Actor::Console(this);
         let sender = Sender { actor, certificate: None, via: this };
         let is_audited = command.level() >= Level::new(2);

@@ -1,5 +1,7 @@
-//! Has this node's log forget: everything that is in it now goes from the disk, once a snapshot covers
-//! it. The log is purged by itself, but keeps some entries, and files whose last entry is younger.
+//! Removes all current Raft log entries from this node's disk once a snapshot covers them.
+//!
+//! Automatic purging is not enough, because it keeps some entries and any file that also contains a
+//! newer entry.
 
 use std::time::Duration;
 
@@ -9,30 +11,30 @@ use proto_types::{Code, LogIndex};
 
 use super::node::{RaftNode, internal, stopped};
 
-/// A snapshot of a large state is written in this time, on a slow disk too.
+/// Timeout, long enough to write the snapshot of a large state to a slow disk.
 const PATIENCE: Duration = Duration::from_secs(120);
 const LOOK: Duration = Duration::from_millis(200);
 
-/// What a log is to forget.
+/// The target of a purge in progress.
 #[derive(Debug, Clone, Copy)]
 pub(crate) struct Forgetting {
-    /// The last entry.
+    /// Index of the last entry to remove.
     last: u64,
-    /// The file of the log that comes after it.
+    /// The first log file to keep.
     file: u64,
 }
 
 impl RaftNode {
-    /// Returns when no entry that was in this node's log at the first call is on its disk any more.
-    /// `begun` is kept from one try to the next.
+    /// Waits until all entries that were in the log at the first call are removed from disk. Keep
+    /// `begun` across retries.
     ///
-    /// # Errors
-    /// When entries are not committed yet, or it takes too long: try again.
+    /// Fails if the entries are not committed yet or on timeout. Both cases can be retried.
     pub(crate) async fn forget_log(&self, begun: &mut Option<Forgetting>) -> Result<(), ApiError> {
         let Forgetting { last, file } = match *begun {
             Some(begun) => begun,
             None => {
-                // Whoever does not reach the others would begin file after file.
+                // Require a quorum first, or a partitioned node would start a new file on every
+                // attempt.
                 self.read().await?;
                 let file = self.log.begin_file().await.map_err(|e| internal(&e.to_string()))?;
                 let last = self.log.bounds().last.map_or(0, |id| id.index);
@@ -45,7 +47,8 @@ impl RaftNode {
             while self.log.oldest_file() < file {
                 let covered =
                     self.raft.metrics().borrow_watched().snapshot.map_or(0, |id| id.index());
-                // Asked for again each time: what is under way already is not begun twice.
+                // Triggering repeatedly is safe, because an operation in progress is not started
+                // twice.
                 if covered < last {
                     self.raft.trigger().snapshot().await.map_err(stopped)?;
                 } else {

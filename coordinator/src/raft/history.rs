@@ -7,7 +7,8 @@ use prost::Message;
 use proto_types::BundleId;
 use storage::raft_types::{Entry, EntryPayload, LogId, log_id};
 
-/// Milestones kept: two per election. Older differences are not detected.
+/// Maximum number of milestones, of which each election adds two. Older differences are not
+/// detected.
 const MILESTONES_MAX: usize = 1024;
 
 /// Identifies one log entry.

@@ -1,5 +1,5 @@
-//! Proof that one leader led from the first to the last byte of something (invariant S1): its
-//! confirmation by a quorum before, and an entry after that only it could have appended.
+//! Proves that one leader held leadership throughout an operation (invariant S1): a quorum confirms
+//! it beforehand, and afterward it commits an entry that only it could have appended.
 
 use coordinator_core::{Outcome, Request, codec};
 use openraft::ReadPolicy;
@@ -13,18 +13,18 @@ use storage::raft_types::{Command as CommandBytes, TypeConfig as C};
 
 use super::node::{Published, RaftNode, internal, not_leader, stopped};
 
-/// A leader in its term, confirmed by a quorum.
+/// A leader and its term, confirmed by a quorum.
 pub(crate) struct Leadership {
     id: CommittedLeaderIdOf<C>,
     pub(crate) term: u64,
-    /// Up to where the log was known to be committed when it was confirmed.
+    /// The log index known to be committed at the time of the confirmation.
     pub(crate) confirmed: LogIndex,
 }
 
 impl RaftNode {
-    /// On the leader: itself, confirmed now, and the state at or after the confirmed index.
+    /// Confirms that this node is the leader, and returns a state at or after the confirmed index.
     pub(crate) async fn confirm(&self) -> Result<(Leadership, Published), ApiError> {
-        // Before the confirmation: what is confirmed is this term, or nothing.
+        // Read the term before the confirmation, so that only this term can be confirmed.
         let leader = self.raft.as_leader().map_err(|_| not_leader(self.this))?;
         let id = leader.to_committed_leader_id();
         let term = leader.leader_id().term;
@@ -45,8 +45,8 @@ impl RaftNode {
         Ok((Leadership { id, term, confirmed }, view))
     }
 
-    /// Has an entry committed that only this leader in this term could have appended. Refused when
-    /// somebody else leads, or led meanwhile.
+    /// Commits an entry that only this leader in this term could have appended. Fails if leadership
+    /// has changed since the confirmation.
     pub(crate) async fn seal(
         &self,
         leadership: &Leadership,

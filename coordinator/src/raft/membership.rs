@@ -1,5 +1,7 @@
-//! Raft's own membership: who is replicated to, who votes, who leads. When it may change is decided
-//! in the replicated state; here it is only carried out.
+//! Raft membership operations: learners, voters and leadership transfer.
+//!
+//! The replicated state decides when the membership may change. This module only carries out the
+//! changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -17,10 +19,10 @@ use super::state_machine::members;
 use super::successor::{Follower, successor};
 use crate::config::Member;
 
-/// Entries that a learner may be behind and still count as caught up: what arrives in a moment.
+/// Number of entries that a learner may lag behind and still count as caught up.
 const LAG_MAX: u64 = 64;
 
-/// Raft's membership as this node has it in its log, applied or not.
+/// The latest Raft membership in this node's log, whether or not it is applied.
 pub(crate) struct Membership {
     pub(crate) voters: Voters,
     pub(crate) members: BTreeMap<NodeId, Member>,
@@ -29,7 +31,7 @@ pub(crate) struct Membership {
 type Written<T> = Result<T, RaftError<C, ClientWriteError<C>>>;
 
 impl RaftNode {
-    /// Who belongs to Raft.
+    /// Returns the current Raft membership.
     pub(crate) fn membership(&self) -> Membership {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let stored = &metrics.membership_config;
@@ -38,7 +40,7 @@ impl RaftNode {
         Membership { voters: Voters::joint(sets), members: members(stored) }
     }
 
-    /// On the leader: whether this node answers, and has all but the last few entries.
+    /// Returns whether `node` is responsive and nearly caught up. Leader only.
     pub(crate) fn is_ready(&self, node: NodeId) -> bool {
         if node == self.this {
             return true;
@@ -55,8 +57,8 @@ impl RaftNode {
         matched.is_some_and(|id| id.index() + LAG_MAX >= last)
     }
 
-    /// On the leader: whether a majority of these answers what is sent to them now. Who was heard a moment
-    /// ago may have died since.
+    /// Returns whether a quorum of `voters` responds to a fresh heartbeat, since a node that
+    /// responded recently may have failed since. Leader only.
     pub(crate) async fn answers_now(&self, voters: &BTreeSet<NodeId>) -> bool {
         let asked = tokio::time::Instant::now();
         if self.raft.trigger().heartbeat().await.is_err() {
@@ -65,7 +67,7 @@ impl RaftNode {
         let limit = Duration::from_millis(self.timing.election_timeout_max_ms);
         let answered = |metrics: &RaftMetrics<C>| {
             let since = asked.elapsed();
-            // The time at which was sent what a node has answered.
+            // The metric holds the send time of the last heartbeat that each node acknowledged.
             let answers = |node: &NodeId| {
                 let heard = metrics.heartbeat.as_ref().and_then(|heard| heard.get(&node.get()));
                 *node == self.this
@@ -77,34 +79,34 @@ impl RaftNode {
         self.raft.wait(Some(limit)).metrics(answered, "a quorum responds").await.is_ok()
     }
 
-    /// On the leader: begins to replicate to a node that does not vote.
+    /// Starts replicating to a non-voting node. Leader only.
     pub(crate) async fn add_learner(&self, node: NodeId, member: Member) -> Result<(), ApiError> {
         let member = RaftMember { name: member.name, address: member.address };
         self.settled(self.raft.add_learner(node.get(), member, false).await)
     }
 
-    /// On the leader: makes these the voters; who does not vote any more stays as a learner.
+    /// Replaces the voters. Former voters remain as learners. Leader only.
     pub(crate) async fn change_voters(&self, voters: &BTreeSet<NodeId>) -> Result<(), ApiError> {
         let voters = voters.iter().map(|node| node.get()).collect();
         let change = ChangeMembers::ReplaceAllVoters(voters);
         self.settled(self.raft.change_membership(change, true).await)
     }
 
-    /// On the leader: ends replication to a node that does not vote.
+    /// Stops replicating to a non-voting node. Leader only.
     pub(crate) async fn forget(&self, node: NodeId) -> Result<(), ApiError> {
         let change = ChangeMembers::RemoveNodes(BTreeSet::from([node.get()]));
         self.settled(self.raft.change_membership(change, true).await)
     }
 
-    /// On the leader: tells everybody where a node is reached. Who votes does not change.
+    /// Updates a node's address without changing the voters. Leader only.
     pub(crate) async fn readdress(&self, node: NodeId, member: Member) -> Result<(), ApiError> {
         let member = RaftMember { name: member.name, address: member.address };
         let change = ChangeMembers::SetNodes(BTreeMap::from([(node.get(), member)]));
         self.settled(self.raft.change_membership(change, true).await)
     }
 
-    /// Lets this node stand for election. It does not from the start: first it asks the others
-    /// whether it still belongs to them.
+    /// Enables elections. They are disabled at startup, until the node has asked its peers whether
+    /// it is still a member.
     pub(crate) fn allow_elections(&self) {
         self.raft.runtime_config().elect(true);
     }
@@ -124,8 +126,8 @@ impl RaftNode {
         }
     }
 
-    /// Hands leadership to the reachable voter that is furthest, so that a planned stop fails no
-    /// write. Where there is none, the others elect.
+    /// Transfers leadership to the reachable voter with the longest log, so that a planned shutdown
+    /// fails no writes. If there is none, the other nodes hold an election.
     pub(crate) async fn hand_over(&self) {
         let metrics = self.raft.metrics().borrow_watched().clone();
         if metrics.current_leader != Some(self.this.get()) {
@@ -142,7 +144,7 @@ impl RaftNode {
                 silent: heard.get(&node).copied().flatten().map(|at| at.elapsed()),
             },
         );
-        // Who is silent for longer would soon elect another leader itself.
+        // A node that is silent for longer would soon start an election itself.
         let patience = Duration::from_millis(self.timing.election_timeout_min_ms);
         let Some(target) = successor(followers, patience) else {
             tracing::info!(
@@ -155,7 +157,7 @@ impl RaftNode {
         tracing::info!(target_node = target.get(), moved = moved.is_ok(), "leadership_handed_over");
     }
 
-    /// On the leader: hands leadership to one voter and waits until it has it.
+    /// Transfers leadership to `target` and waits until it is the leader. Leader only.
     pub(crate) async fn hand_over_to(&self, target: NodeId) -> Result<(), ApiError> {
         if target == self.this {
             return Ok(());
@@ -184,7 +186,7 @@ impl RaftNode {
         }
     }
 
-    /// Hands leadership to one voter, from whichever node this is.
+    /// Transfers leadership to `target`, forwarding the request to the leader if necessary.
     pub(crate) async fn transfer(&self, target: NodeId) -> Result<(), ApiError> {
         self.through_leader("transfer", Code::DeadlineExceeded, |leader| async move {
             match leader {

@@ -1,5 +1,5 @@
-//! Raft's messages to the other coordinators. Every call has a deadline of its own: openraft
-//! hands one in and leaves it to the transport to keep it.
+//! The openraft network implementation over gRPC. Every call enforces its own deadline, because
+//! openraft leaves that to the transport.
 
 use std::future::Future;
 use std::time::Duration;
@@ -30,10 +30,10 @@ use super::wire;
 use crate::config;
 use crate::peers::{Peer, Peers};
 
-/// Pieces of a snapshot on their way: 4 of 1 MiB at a time.
+/// Number of 1 MiB snapshot chunks in flight.
 const SNAPSHOT_PIECES_IN_FLIGHT: usize = 4;
 
-/// Makes clients; there is one channel per peer, which HTTP/2 shares.
+/// Creates Raft clients. Calls to a peer share one HTTP/2 channel.
 pub(super) struct Network {
     pub(super) env: Env,
     pub(super) this: NodeId,
@@ -63,7 +63,7 @@ impl RaftNetworkFactory<C> for Network {
     }
 }
 
-/// The way to one other coordinator.
+/// The Raft client for one other coordinator.
 pub(super) struct PeerNetwork {
     env: Env,
     this: NodeId,
@@ -81,13 +81,14 @@ impl PeerNetwork {
         Timeout { action, id: self.this.get(), target: self.target.get(), timeout }
     }
 
-    /// Looked up for every call: openraft keeps this for as long as it replicates, also when the
-    /// node has moved meanwhile.
+    /// Looks up the client for every call, because openraft keeps this object during replication
+    /// even if the node's address changes.
     fn peer(&self) -> Peer {
         self.peers.get(self.target).unwrap_or_else(|| self.met.clone())
     }
 
-    /// An error; and whoever is told that it does not belong to the fleet wants to know for sure.
+    /// Converts an error status. A denial suggests that this node was removed, so it triggers a
+    /// membership check.
     fn refused(&self, status: Status) -> RPCError<C> {
         let error = ApiError::from(status);
         if error.code() == Code::PermissionDenied {
@@ -116,8 +117,8 @@ impl PeerNetwork {
     }
 }
 
-/// Unreachable makes openraft wait before it tries again, a network error makes it try at once:
-/// only a broken call, not a broken connection, is worth that.
+/// Maps an error for openraft, which backs off after `Unreachable` and retries a `NetworkError`
+/// immediately. An immediate retry is useful only for a failed call, not for a failed connection.
 fn rpc_error(error: ApiError) -> RPCError<C> {
     if error.is_retryable() {
         Unreachable::new(&error).into()
@@ -201,9 +202,11 @@ impl RaftNetworkV2<C> for PeerNetwork {
         let head = wire::snapshot_head(&vote, &snapshot.meta, snapshot.snapshot.0.digest());
         let head = wire::with_handshake(head, &self.guard.snapshot_handshake());
         let data = snapshot.snapshot;
-        // A second more for each MiB, as for bundles: it begins anew each time that it is given up.
+        // Allow one extra second per MiB, as for bundles, because an aborted transfer restarts from
+        // the beginning.
         let limit = option.hard_ttl() + Duration::from_secs(data.0.content_bytes() >> 20);
-        // The reader ends when the receiver is dropped: with the call, or when it is cancelled.
+        // The reader stops when the receiver is dropped, which happens when the call ends or is
+        // canceled.
         let env = self.env.clone();
         self.env.spawn.blocking(
             "send-snapshot",

@@ -1,5 +1,5 @@
-//! The door to Raft for the rest of the coordinator: propose, read, watch. No openraft type
-//! passes through it.
+//! The Raft interface for the rest of the coordinator: propose, read and watch. It exposes no
+//! openraft types.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -40,30 +40,31 @@ use crate::roll_call::RollCall;
 use crate::roll_call::levels::HeldBack;
 use crate::telemetry;
 
-/// A consistent view of the replicated state: cheap to clone, never changes.
+/// An immutable, consistent view of the replicated state. Cheap to clone.
 #[derive(Clone)]
 pub(crate) struct Published {
-    /// The state after `applied`. Shared, as the rest: views are cloned all the time.
+    /// The state after `applied`. It is shared, like the other fields, because views are cloned
+    /// frequently.
     pub(crate) state: Arc<State>,
-    /// The last entry applied.
+    /// Index of the last applied entry.
     pub(crate) applied: LogIndex,
-    /// The voters as of then.
+    /// The voters at that index.
     pub(crate) voters: Arc<Voters>,
-    /// All nodes that Raft replicates to, voters or not.
+    /// All nodes that Raft replicates to, including learners.
     pub(crate) members: Arc<BTreeMap<NodeId, Member>>,
-    /// The last entry by which log time may have been set anew. What was known of it before, by
-    /// elapsed time, is over.
+    /// Index of the last entry that may have reset log time. Earlier estimates based on elapsed
+    /// time are invalid.
     pub(crate) time_set_at: LogIndex,
 }
 
 impl Published {
-    /// Who has to have a bundle before it counts as durable (invariant B1).
+    /// Returns the voters on which a bundle needs a quorum to count as durable (invariant B1).
     pub(crate) fn durable_on(&self) -> Voters {
         self.state.durable_on(&self.voters)
     }
 }
 
-/// Where this node stands in the fleet.
+/// This node's Raft status.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct RaftStatus {
     pub(crate) leader: Option<NodeId>,
@@ -72,13 +73,13 @@ pub(crate) struct RaftStatus {
     pub(crate) last_log_index: u64,
     pub(crate) applied_index: u64,
     pub(crate) voters: BTreeSet<NodeId>,
-    /// Since the state in this node's newest snapshot; `None`: it has none.
+    /// Age of the state in this node's newest snapshot, or `None` if it has no snapshot.
     pub(crate) snapshot_age: Option<Duration>,
-    /// Why the node has stopped taking part, if it has.
+    /// The reason why Raft has stopped on this node, if it has.
     pub(crate) stopped: Option<String>,
 }
 
-/// This node's part in Raft.
+/// A handle to this node's Raft instance.
 #[derive(Clone)]
 pub(crate) struct RaftNode {
     pub(super) raft: Raft<C, StateMachine>,
@@ -86,27 +87,25 @@ pub(crate) struct RaftNode {
     env: Env,
     pub(super) this: NodeId,
     peers: Peers,
-    /// Only read, and begun anew: writing is openraft's.
+    /// Used only for reading and for starting a new file. openraft does all writing.
     pub(super) log: RaftLogStore,
     published: watch::Receiver<Published>,
     revocations: watch::Receiver<Revocations>,
     pub(super) timing: RaftConfig,
     roll: Arc<RollCall>,
     snapshot_time: Arc<AtomicU64>,
-    /// Until when, in elapsed time, the last word of a leader counts.
+    /// Elapsed time until which the last message from a leader counts as recent.
     led_until_ms: Arc<AtomicU64>,
     passed_over: PassedOver,
     guard: HistoryGuard,
-    /// Held for reading by every write under way; whether this node stops.
+    /// Whether this node is shutting down. Every write in progress holds a read lock.
     stopping: Arc<RwLock<bool>>,
     pub(super) staying: Staying,
 }
 
 impl RaftNode {
-    /// Starts Raft over an opened log and state machine.
-    ///
-    /// # Errors
-    /// When openraft refuses the settings, or storage cannot be read.
+    /// Starts Raft on an opened log and state machine. Fails if openraft rejects the settings or
+    /// storage cannot be read.
     pub(crate) async fn start(
         config: &Config,
         env: Env,
@@ -151,8 +150,8 @@ impl RaftNode {
         })
     }
 
-    /// Makes the first membership, the same on every node of a new fleet. Does nothing where
-    /// there is one already.
+    /// Writes the initial membership, which is the same on every node of a new fleet. Does nothing
+    /// if a membership exists.
     pub(crate) async fn initialize(&self, config: &Config) -> Result<(), ApiError> {
         let members: BTreeMap<u64, RaftMember> = config
             .members
@@ -169,23 +168,23 @@ impl RaftNode {
         }
     }
 
-    /// How long a request may wait for the others.
+    /// Returns how long a request may wait for other coordinators.
     pub(crate) fn patience(&self) -> Duration {
         self.timing.leader_patience()
     }
 
-    /// This node.
+    /// Returns this node's ID.
     pub(crate) const fn this(&self) -> NodeId {
         self.this
     }
 
-    /// What the leader hears from everybody.
+    /// Returns the leader's peer heartbeat state.
     pub(crate) fn roll(&self) -> &RollCall {
         &self.roll
     }
 
-    /// The state as this node last applied it, without asking anybody: for `stale` reads and for
-    /// the node's own housekeeping.
+    /// Returns the last state that this node applied, without contacting the leader. Use it for
+    /// `stale` reads and local housekeeping.
     pub(crate) fn local(&self) -> Published {
         self.published.borrow().clone()
     }
@@ -204,17 +203,17 @@ impl RaftNode {
         }
     }
 
-    /// Changes as they are applied.
+    /// Subscribes to state changes as they are applied.
     pub(crate) fn watch(&self) -> watch::Receiver<Published> {
         self.published.clone()
     }
 
-    /// Who is revoked, as it is applied.
+    /// Subscribes to revocations as they are applied.
     pub(crate) fn revocations(&self) -> watch::Receiver<Revocations> {
         self.revocations.clone()
     }
 
-    /// Where this node stands.
+    /// Returns this node's Raft status.
     pub(crate) fn status(&self) -> RaftStatus {
         let metrics = self.raft.metrics().borrow_watched().clone();
         RaftStatus {
@@ -229,17 +228,17 @@ impl RaftNode {
         }
     }
 
-    /// The last committed entry that another node has acknowledged to this one, where this one leads.
+    /// Returns the index of the last committed entry that `node` has acknowledged. Leader only.
     pub(crate) fn acknowledged_by(&self, node: NodeId) -> u64 {
         let metrics = self.raft.metrics().borrow_watched().clone();
         let matching = metrics.replication.and_then(|all| all.get(&node.get()).cloned().flatten());
         let applied = metrics.last_applied.map_or(0, |id| id.index());
-        // What is not committed yet may have been replaced by another leader since.
+        // Another leader may have replaced uncommitted entries in the meantime.
         matching.map_or(0, |id| id.index()).min(applied)
     }
 
-    /// Whether a leader has spoken to this node lately. Whom Raft takes for the leader says less: a node that finds
-    /// nobody to elect another one remembers the last.
+    /// Returns whether a leader has contacted this node recently. Raft's own leader ID is less
+    /// reliable, because a node that cannot hold an election remembers the last leader.
     pub(crate) fn hears_a_leader(&self) -> bool {
         self.env.clock.elapsed_millis() < self.led_until_ms.load(Ordering::Relaxed)
     }
@@ -250,22 +249,24 @@ impl RaftNode {
         Some(Duration::from_millis(self.env.clock.now().millis_since(of)))
     }
 
-    /// Log time as it is now, as far as this node knows: what a leader would stamp (invariant T1).
+    /// Returns this node's estimate of the current log time, which a leader would stamp on an entry
+    /// (invariant T1).
     pub(crate) async fn log_time_now(&self) -> LogTime {
         let state = self.published.borrow().state.clone();
-        // The state's time is the largest any leader stamped; ours may lie behind it.
+        // The state's time is the maximum that any leader has stamped, and this node's estimate may
+        // be lower.
         self.roll.stamp(state.level(), state.log_time()).await.max(state.log_time())
     }
 
-    /// The time that certificates begin at. Everybody judges them by a clock of their own, and frozen log
-    /// time may be as far behind those as the fleet was switched off.
+    /// Returns the start time for new certificates. Peers validate certificates against their own
+    /// clocks, and frozen log time may lag those by as long as the fleet was down.
     pub(crate) async fn certifying_time(&self) -> LogTime {
         let now = self.log_time_now().await;
         let is_frozen = self.published.borrow().state.time_is_frozen();
         if is_frozen { now.max(self.env.clock.now()) } else { now }
     }
 
-    /// A linearizable view: of a moment after this call began, confirmed by a quorum.
+    /// Returns a linearizable view: a state from after this call began, confirmed by a quorum.
     pub(crate) fn read(&self) -> BoxFuture<'_, Result<Published, ApiError>> {
         Box::pin(self.read_unboxed())
     }
@@ -287,7 +288,7 @@ impl RaftNode {
         self.applied(index).await
     }
 
-    /// On the leader: the index a linearizable read must have applied.
+    /// Returns the index that a linearizable read must wait for. Leader only.
     pub(crate) async fn read_index(&self) -> Result<LogIndex, ApiError> {
         match self.raft.get_read_linearizer(ReadPolicy::ReadIndex).await {
             Ok(linearizer) => Ok(LogIndex::new(linearizer.read_log_id().index())),
@@ -301,9 +302,11 @@ impl RaftNode {
         }
     }
 
-    /// Has a request committed and applied, by this node or through the leader; answered with
-    /// its outcome and index. Repeats go on through a leader change, which is safe because a
-    /// request carries its session and number, or is the same done twice as done once.
+    /// Commits and applies a request, forwarding it to the leader if necessary, and returns its
+    /// outcome and index.
+    ///
+    /// The request is retried across leader changes. This is safe because it either carries a
+    /// session and request number or is idempotent.
     pub(crate) fn propose(
         &self,
         request: Request,
@@ -320,7 +323,8 @@ impl RaftNode {
             ));
         }
         self.require_known(request.command.level())?;
-        // The sender travels beside: only the leader knows whether the log has it yet.
+        // The sender is passed separately, because only the leader knows whether the feature level
+        // allows it in the log.
         let sender = request.sender.as_ref().map(codec::encode_sender).unwrap_or_default();
         let sender = Bytes::from(sender);
         let plain = Request { sender: None, ..request.clone() };
@@ -343,13 +347,13 @@ impl RaftNode {
                 }
             })
             .await?;
-        // The caller reads its own write on this node.
+        // Wait for the local apply, so that the caller can read its own write.
         self.applied(index).await?;
         Ok((outcome, index))
     }
 
-    /// Waits until the writes that came through this node are answered, which takes the entries that
-    /// other nodes send it, and takes no more.
+    /// Waits until the writes that came through this node are answered, and then rejects new ones.
+    /// The node must keep receiving entries in the meantime.
     pub(crate) async fn settle_writes(&self) {
         let limit = self.timing.leader_patience() * 2;
         match tokio::time::timeout(limit, self.stopping.write()).await {
@@ -358,7 +362,7 @@ impl RaftNode {
         }
     }
 
-    /// On the leader: stamps the time and commits. Refused by any other node.
+    /// Stamps the request with the log time and commits it. Fails on any node but the leader.
     pub(crate) fn propose_here(
         &self,
         request: Request,
@@ -401,15 +405,16 @@ impl RaftNode {
         Ok((outcome, index))
     }
 
-    /// The bytes of a log entry, with log time. Refused when the fleet's level does not have the
-    /// command.
+    /// Encodes a log entry stamped with the log time. Fails if the fleet's feature level does not
+    /// support the command.
     pub(super) async fn entry(&self, mut request: Request) -> Result<(LogTime, Vec<u8>), ApiError> {
         if request.command.waits_for_level() {
             self.require_level(request.command.level()).await?;
         }
         self.await_audit_log(&request).await;
         let state = self.published.borrow().state.clone();
-        // Below this level programs could not read it. Nobody named is the coordinator itself.
+        // Versions below this level cannot decode a sender. A request without one comes from the
+        // coordinator itself.
         let is_audited = state.level().max(request.command.level()) >= AUDITED;
         let this =
             || Sender { actor: Actor::Coordinator(self.this), certificate: None, via: self.this };
@@ -423,9 +428,9 @@ impl RaftNode {
         Ok((request.time, entry_of(&request)?))
     }
 
-    /// Lets a party's act wait for the level that has the audit log where the fleet is about to rise to
-    /// it: the first acts in a new fleet would otherwise not be recorded. Where a member is too old, or
-    /// away, nobody waits.
+    /// Delays a principal's audited request if the fleet is about to reach the level that has the
+    /// audit log. Otherwise the first actions in a new fleet would not be recorded. There is no
+    /// delay if a member is too old or unreachable.
     async fn await_audit_log(&self, request: &Request) {
         let is_act = request.command.act().is_some_and(|act| act.when != When::Refused);
         let is_party =
@@ -434,12 +439,13 @@ impl RaftNode {
         let has_log = |view: &Published| view.state.level() >= AUDITED;
         if is_act && is_party && self.rises_to_audit_log().await {
             let limit = self.timing.leader_patience() / 2;
-            // What comes too late is answered all the same.
+            // After the timeout, the request proceeds anyway.
             let _ = tokio::time::timeout(limit, published.wait_for(has_log)).await;
         }
     }
 
-    /// On the leader: whether the fleet is about to get the level that has the audit log.
+    /// Returns whether the fleet is about to reach the feature level that has the audit log. Leader
+    /// only.
     pub(crate) async fn rises_to_audit_log(&self) -> bool {
         let active = self.published.borrow().state.level();
         if active >= AUDITED || self.roll.levels().max < AUDITED {
@@ -450,7 +456,7 @@ impl RaftNode {
         self.roll.supported(&members, AUDITED).is_ok()
     }
 
-    /// What is above this program's level is not known to it.
+    /// Rejects a command above the highest feature level that this node supports.
     fn require_known(&self, needed: Level) -> Result<(), ApiError> {
         let max = self.roll.levels().max;
         if needed <= max {
@@ -467,8 +473,8 @@ impl RaftNode {
         ))
     }
 
-    /// Waits a little for a level that every member supports: a new fleet gets it in its first
-    /// moments.
+    /// Waits briefly for a feature level that every member supports. A new fleet activates it
+    /// shortly after starting.
     async fn require_level(&self, needed: Level) -> Result<(), ApiError> {
         let mut published = self.published.clone();
         let active = published.borrow().state.level();
@@ -484,7 +490,7 @@ impl RaftNode {
             return Err(older.refusal(needed, active));
         }
         let raised = published.wait_for(|view| view.state.level() >= needed);
-        // Whoever forwarded the write waits no longer than twice this.
+        // The node that forwarded the write waits at most twice this long.
         match tokio::time::timeout(self.timing.leader_patience() / 2, raised).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(stopped("the state machine has stopped")),
@@ -501,8 +507,7 @@ impl RaftNode {
         }
     }
 
-    /// Runs one attempt after the other at whoever leads, until one succeeds, fails for good, or
-    /// patience ends.
+    /// Runs `attempt` against the current leader until it succeeds, fails permanently or times out.
     pub(super) async fn through_leader<T, F, Fut>(
         &self,
         what: &str,
@@ -530,7 +535,7 @@ impl RaftNode {
                 ),
                 Some(leader) => match tokio::time::timeout(patience, attempt(leader)).await {
                     Ok(Ok(done)) => return Ok(done),
-                    // Of a node that the leader does not take, another one has to be asked.
+                    // The leader rejects this node, so the client must try another one.
                     Ok(Err(error)) if error.code() == Code::PermissionDenied => {
                         ApiError::new(Code::Unavailable, error.message())
                     }
@@ -546,14 +551,14 @@ impl RaftNode {
                 return Err(error);
             }
             if let Some(delay) = delays.next() {
-                // Whoever leads next is asked at once: in a planned transfer the pause would be the
-                // longest part.
+                // Retry immediately when a new leader appears. In a planned transfer, the backoff
+                // would be the longest delay.
                 let _ = tokio::time::timeout(delay, self.another_leads(asked)).await;
             }
         }
     }
 
-    /// Waits until this node knows a leader, and another one than `before`.
+    /// Waits until this node knows a leader other than `before`.
     async fn another_leads(&self, before: Option<NodeId>) {
         let mut metrics = self.raft.metrics();
         loop {
@@ -562,13 +567,13 @@ impl RaftNode {
                 return;
             }
             if metrics.changed().await.is_err() {
-                // Raft has ended: the next look at the leader says why.
+                // Raft has stopped. The next leader lookup reports why.
                 return std::future::pending().await;
             }
         }
     }
 
-    /// Who leads, without a copy of all that [`Self::status`] tells.
+    /// Returns the current leader, without copying the metrics as [`Self::status`] does.
     fn known_leader(&self) -> Result<Option<NodeId>, ApiError> {
         let metrics = self.raft.metrics();
         let metrics = metrics.borrow_watched();
@@ -587,14 +592,14 @@ impl RaftNode {
         peer.map(|peer| Leader::Peer(Box::new(peer)))
     }
 
-    /// Stops taking part.
+    /// Shuts down Raft on this node.
     pub(crate) async fn shutdown(&self) {
         if let Err(error) = self.raft.shutdown().await {
             tracing::warn!(%error, "raft did not stop cleanly");
         }
     }
 
-    /// Resolves with the reason when Raft has stopped by itself: the node must end (R3).
+    /// Waits until Raft stops with an error, and returns the reason. The node must then exit (R3).
     pub(crate) async fn failed(&self) -> String {
         let mut metrics = self.raft.metrics();
         loop {
@@ -612,7 +617,7 @@ impl RaftNode {
         self.guard.diverged().await
     }
 
-    // The peer service's entry points: bytes in, bytes out.
+    // Entry points for the peer service, which take and return encoded messages.
 
     fn admit(
         &self,
@@ -670,7 +675,7 @@ impl RaftNode {
         let applied = self.published.borrow().applied.get();
         let (passed_over, raft) = (self.passed_over.clone(), self.raft.clone());
         let (report, done) = tokio::sync::oneshot::channel();
-        // To its end also when the leader has hung up: a failed write must not go unheard.
+        // Run to completion even if the leader disconnects, so that a failed write is never missed.
         self.env.spawn.task(
             "install-snapshot",
             Box::pin(async move {
@@ -684,14 +689,13 @@ impl RaftNode {
     }
 }
 
-/// From this level on log entries say who sent them.
+/// The feature level from which log entries record their sender.
 const AUDITED: Level = Level::new(2);
-/// Bytes of the largest log entry: no command that `apply` accepts comes near.
+/// Maximum size of a log entry. No command that `apply` accepts comes close.
 const ENTRY_BYTES_MAX: usize = 16 << 10;
 
-/// The bytes of a log entry. What is in the log is there for every node and for ever, and one that
-/// cannot be read stops them all: so a request too large, or one that does not read back, is
-/// refused before.
+/// Encodes a log entry, rejecting a request that is too large or does not decode again. Entries are
+/// permanent and replicated, so an unreadable one would stop every node.
 fn entry_of(request: &Request) -> Result<Vec<u8>, ApiError> {
     let bytes = codec::encode_request(request);
     if bytes.len() > ENTRY_BYTES_MAX {
@@ -725,22 +729,25 @@ fn settings(timing: &RaftConfig, fleet: FleetId) -> Result<OpenraftConfig, ApiEr
         election_timeout_min: timing.election_timeout_min_ms,
         election_timeout_max: timing.election_timeout_max_ms,
         enable_pre_vote: Some(true),
-        // Only once the others were asked: see `allow_elections`.
+        // Enabled after the membership check; see `allow_elections`.
         enable_elect: false,
         enable_leader_restore: Some(false),
-        // Who it still reaches would keep its lease for ever, and so nobody could elect another: it is silent for as
-        // long as that takes, then speaks again.
+        // A leader without a quorum would keep renewing its lease on the nodes that it still
+        // reaches, which prevents an election. It therefore stays silent long enough for one, and
+        // then probes again.
         quorum_loss_probe_interval: Some(timing.election_timeout_max_ms * 2),
-        // One whose disk was set back is refused at its start (`wiped`). Where nobody could tell it, it is
-        // brought up to date like any other, instead of staying behind for ever.
+        // A node whose disk was rolled back is rejected at startup. If no peer could detect that,
+        // it catches up like any other node instead of lagging forever.
         allow_log_reversion: Some(true),
         snapshot_policy: SnapshotPolicy::LogsSinceLast(timing.snapshot_every_entries),
         max_in_snapshot_log_to_keep: timing.snapshot_keep_entries,
-        // More than the policy, or a follower a little behind would be sent snapshots for ever.
+        // This must exceed the snapshot policy, or a slightly lagging follower would receive
+        // snapshots forever.
         replication_lag_threshold: timing.snapshot_every_entries * 2,
-        // For the whole transfer (openraft hands it to the transport, which allows more for a large one).
+        // Covers the whole transfer. openraft passes it to the transport, which extends it for
+        // large snapshots.
         install_snapshot_timeout: 60_000,
-        // A batch of entries of at most 4 KiB stays far under the message limit.
+        // A batch of entries of at most 4 KiB each stays far below the message limit.
         max_payload_entries: 512,
         ..OpenraftConfig::default()
     };

@@ -1,7 +1,9 @@
-//! Bundles in entries of this node's log that it will never apply, because a snapshot of the leader
-//! passes over them. This node may be one of the majority whose log alone has them (invariant B1), so
-//! they become files before the entries go. What was never committed is removed like all that nobody
-//! needs.
+//! Saves the inline bundles of log entries that this node will never apply because a leader's
+//! snapshot skips them.
+//!
+//! This node may be part of the quorum that has those bundles only in the log (invariant B1), so
+//! they are written to files before the entries are deleted. Bundles that were never committed are
+//! garbage collected later.
 
 use std::io;
 
@@ -19,7 +21,7 @@ use super::snapshot_data::SnapshotData;
 use super::state_machine::{StateMachine, unreadable};
 use crate::keeper::{Arriving, Carried};
 
-/// The way from the log to the files. Cheap to clone; only reads the log.
+/// Copies inline bundles from the log to files. Cheap to clone, and never writes to the log.
 #[derive(Clone)]
 pub(super) struct PassedOver {
     pub(super) env: Env,
@@ -28,7 +30,7 @@ pub(super) struct PassedOver {
 }
 
 impl PassedOver {
-    /// Writes bundles that the log brought.
+    /// Writes inline bundles to files, and syncs them if `sync` is set.
     pub(super) async fn put(
         &self,
         bundles: Vec<(BundleId, Vec<u8>)>,
@@ -48,8 +50,8 @@ impl PassedOver {
             .map_err(io::Error::other)
     }
 
-    /// Takes the bundles out of the entries from `next` up to `last`. They count as arriving until the
-    /// answer is dropped: after the state is published that needs them.
+    /// Saves the bundles of the entries from `next` through `last`. Drop the returned guards only
+    /// after the state that references them is published.
     pub(super) async fn keep(&self, mut next: u64, last: LogId) -> io::Result<Vec<Arriving>> {
         let mut kept = Vec::new();
         loop {
@@ -69,13 +71,12 @@ impl PassedOver {
         }
     }
 
-    /// Has Raft install a snapshot of the leader. Where it contradicts the end of this log, openraft
-    /// deletes all entries that were not applied here before the state machine hears of it, also those
-    /// that the snapshot covers.
+    /// Saves the affected bundles, then has Raft install the leader's snapshot. If the snapshot
+    /// conflicts with the end of this log, openraft deletes all unapplied entries before calling
+    /// the state machine, including those that the snapshot covers.
     ///
-    /// # Errors
-    /// When the bundles in them could not be kept. Then Raft has stopped, and the node must end (R3): the
-    /// leader tries again, and the next sync may succeed on what the kernel has dropped.
+    /// If the bundles cannot be saved, Raft is shut down and the node must exit (R3). Otherwise the
+    /// leader would retry, and the next sync could succeed even though the kernel dropped the data.
     pub(super) async fn install(
         &self,
         raft: &Raft<C, StateMachine>,
@@ -92,7 +93,7 @@ impl PassedOver {
             Ok(kept) => kept,
             Err(error) => {
                 tracing::error!(%error, "cannot write bundles that exist only in this node's log");
-                // It only fails where Raft has ended already.
+                // This fails only if Raft has already stopped.
                 let _ = raft.shutdown().await;
                 return Err(error);
             }

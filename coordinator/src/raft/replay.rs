@@ -1,5 +1,5 @@
-//! The state that a snapshot and a log amount to, without Raft running: of a coordinator that is
-//! stopped. What it cannot know is which of the last entries were committed.
+//! Rebuilds a stopped coordinator's state from its snapshot and log, without running Raft. It
+//! cannot determine whether the last entries were committed.
 
 use std::collections::BTreeMap;
 use std::io::BufReader;
@@ -14,28 +14,26 @@ use storage::snapshots::StoredSnapshot;
 use super::state_machine::{members, voters};
 use crate::config::Member;
 
-/// See [`replay`].
+/// The result of [`replay`].
 pub(crate) struct Replayed {
-    /// The state after every entry that is there.
+    /// The state after all available entries.
     pub(crate) state: State,
-    /// The last entry applied; none where nothing was.
+    /// The last applied entry, if any.
     pub(crate) last: Option<LogId>,
-    /// Up to here the log is known to be committed.
+    /// Highest index known to be committed.
     pub(crate) committed: LogIndex,
-    /// Who votes after the last entry.
+    /// The voters after the last entry.
     pub(crate) voters: Voters,
-    /// All of Raft's nodes after the last entry.
+    /// All Raft members after the last entry.
     pub(crate) members: BTreeMap<NodeId, Member>,
-    /// Bundles that entries of the log carry: their files may not have reached the disk.
+    /// Inline bundles from the log entries. Their files may not have reached the disk.
     pub(crate) carried: BTreeMap<BundleId, Vec<u8>>,
-    /// Whether the log begins after the snapshot ends, so that none of it could be applied.
+    /// Whether there is a gap between the snapshot and the log, so that no entry could be applied.
     pub(crate) has_gap: bool,
 }
 
-/// Reads the snapshot and applies the log behind it.
-///
-/// # Errors
-/// When the snapshot or an entry is of a newer program, or the disk says no.
+/// Reads the snapshot and applies the log entries that follow it. Fails on a read error or on data
+/// from a newer version.
 pub(crate) fn replay(
     snapshot: Option<&StoredSnapshot>,
     log: &LogContents,
@@ -53,7 +51,7 @@ pub(crate) fn replay(
     }
     let covered = last.map_or(0, |id: LogId| id.index);
     let from = last.map_or(0, |id| id.index + 1);
-    // A snapshot holds only what was committed.
+    // A snapshot contains only committed entries.
     let committed = covered.max(log.committed.map_or(0, |id| id.index));
     let has_gap = log.bounds.purged.is_some_and(|purged| purged.index > covered);
     let entries = if has_gap { &[][..] } else { &log.entries[..] };

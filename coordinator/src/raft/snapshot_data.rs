@@ -1,4 +1,4 @@
-//! A snapshot between the state and the files of `storage`: written, read, sent, received.
+//! Writes, reads, sends and receives Raft snapshots, using the snapshot files of `storage`.
 
 use std::io::{self, BufReader, BufWriter, Write};
 
@@ -15,12 +15,12 @@ use tokio::sync::mpsc;
 use super::wire;
 use crate::keeper::{Pieces, chain};
 
-/// Bytes of one message on the wire.
+/// Payload size of one message.
 const PIECE_BYTES: usize = 1 << 20;
-/// Pieces between network and disk.
+/// Number of chunks buffered between network and disk.
 const PIECES_IN_FLIGHT: usize = 4;
 
-/// A snapshot file, whole and verified.
+/// A complete, verified snapshot file.
 pub(crate) struct SnapshotData(pub(super) StoredSnapshot);
 
 fn storage_error(error: SnapshotError) -> io::Error {
@@ -32,7 +32,7 @@ fn api_error(error: &SnapshotError) -> ApiError {
 }
 
 impl SnapshotData {
-    /// Writes a state to a new snapshot file and makes it the node's newest.
+    /// Writes a state to a new snapshot file and publishes it as the node's newest.
     pub(super) fn write(
         store: &SnapshotStore,
         meta: &SnapshotMeta,
@@ -48,13 +48,13 @@ impl SnapshotData {
         Ok(Self(stored))
     }
 
-    /// The node's newest snapshot.
+    /// Returns the node's newest snapshot.
     pub(super) fn newest(store: &SnapshotStore) -> Option<(SnapshotMeta, Self)> {
         store.newest().map(|stored| (stored.meta().clone(), Self(stored)))
     }
 
-    /// Reads the state out, has it accepted, and makes the file the node's newest before the state
-    /// counts.
+    /// Decodes the state, passes it to `accept`, and publishes the file as the node's newest before
+    /// returning the state.
     pub(super) fn install(
         self,
         store: &SnapshotStore,
@@ -68,7 +68,8 @@ impl SnapshotData {
         Ok((state, self.0.meta().clone()))
     }
 
-    /// Sends head and content piece by piece until `send` says that nobody listens. Blocking.
+    /// Sends the header and then the content in chunks, stopping early if `send` returns `false`.
+    /// This call blocks.
     pub(super) fn send_pieces(self, head: Vec<u8>, send: impl Fn(v1::SnapshotChunk) -> bool) {
         if !send(v1::SnapshotChunk { header: head.into(), data: Bytes::new() }) {
             return;
@@ -83,7 +84,7 @@ impl SnapshotData {
                         return;
                     }
                 }
-                // The receiver sees a stream that is too short, and refuses it.
+                // The receiver rejects the truncated stream.
                 Err(error) => {
                     tracing::error!(%error, "cannot read the Raft snapshot that is being sent");
                     return;
@@ -92,10 +93,8 @@ impl SnapshotData {
         }
     }
 
-    /// Writes a snapshot that a peer sends to a file of its own, and checks it.
-    ///
-    /// # Errors
-    /// When the stream breaks or the content is not the one announced.
+    /// Writes a snapshot from a peer to a new file and verifies it. Fails if the stream breaks or
+    /// the digest does not match.
     pub(crate) async fn receive(
         env: &Env,
         store: SnapshotStore,
@@ -125,7 +124,7 @@ impl SnapshotData {
         let written =
             written.map_err(|error| ApiError::new(Code::Internal, error.to_string())).flatten();
         if let Err(error) = &written {
-            // It is sent again for as long as it takes: here is who knows why.
+            // The leader retries indefinitely, and only this node knows the cause.
             tracing::warn!(%error, "cannot store the leader's Raft snapshot");
         }
         written

@@ -1,5 +1,5 @@
-//! The replicated state under openraft: applies entries to `coordinator-core`, publishes each
-//! result, and turns states into snapshot files and back. Decides nothing.
+//! The openraft state machine. It applies entries with `coordinator-core`, publishes each result,
+//! and converts between states and snapshot files. It makes no decisions of its own.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -36,17 +36,17 @@ use crate::keeper::Carried;
 use crate::opening::Witness;
 use crate::telemetry;
 
-/// What a batch of entries leaves to be done.
+/// Side effects to perform after applying a batch of entries.
 #[derive(Default)]
 struct Batch {
     closed: Vec<Arc<Segment>>,
-    /// Bundles that came with commits, to be written to files of their own.
+    /// Inline bundles from commits, to be written to their own files.
     carried: Vec<(BundleId, Vec<u8>)>,
-    /// Whether somebody waits for the entry's answer on this node.
+    /// Whether a caller on this node is waiting for the entry's result.
     is_asked: bool,
 }
 
-/// The state machine. Lives in memory; its snapshots and the log are what is durable.
+/// The in-memory state machine. Its snapshots and the log provide durability.
 pub(crate) struct StateMachine {
     env: Env,
     snapshots: SnapshotStore,
@@ -57,28 +57,29 @@ pub(crate) struct StateMachine {
     passed_over: PassedOver,
     guard: HistoryGuard,
     level_max: Level,
-    /// Log time of the state in the newest snapshot, in milliseconds; 0: there is none.
+    /// Log time of the state in the newest snapshot, in milliseconds, or 0 if there is none.
     snapshot_time: Arc<AtomicU64>,
     state: State,
     last_applied: Option<LogId>,
     membership: StoredMembership,
-    /// Of `membership`, which changes rarely, for views, which are published all the time.
+    /// Voters and members derived from `membership`, cached because it changes rarely and views are
+    /// published often.
     nodes: (Arc<Voters>, Arc<BTreeMap<NodeId, Member>>),
     /// See [`Published::time_set_at`].
     time_set_at: LogIndex,
     published: watch::Sender<Published>,
     witness: Option<Witness>,
-    /// Apart, because every call under way waits for a change of it.
+    /// A separate channel, because every call in progress waits on it.
     revocations: watch::Sender<Revocations>,
 }
 
-/// Who votes.
+/// Returns the voters of a membership.
 pub(super) fn voters(membership: &StoredMembership) -> Voters {
     let sets = membership.membership().get_joint_config().iter();
     Voters::joint(sets.map(|set| set.iter().copied().map(NodeId::new).collect()))
 }
 
-/// All of Raft's nodes, learners included.
+/// Returns all nodes of a membership, including learners.
 pub(super) fn members(membership: &StoredMembership) -> BTreeMap<NodeId, Member> {
     let nodes = membership.membership().nodes();
     nodes
@@ -89,12 +90,12 @@ pub(super) fn members(membership: &StoredMembership) -> BTreeMap<NodeId, Member>
         .collect()
 }
 
-/// An error that stops the node: a log entry this program cannot read must not be passed over.
+/// Returns an error that stops the node, because an undecodable log entry must not be skipped.
 pub(super) fn unreadable(error: impl std::error::Error + Send + Sync + 'static) -> io::Error {
     io::Error::new(io::ErrorKind::InvalidData, error)
 }
 
-/// What is above the level of this program it must neither apply nor pass over.
+/// Fails on data above this node's feature level, which must be neither applied nor skipped.
 fn require_level(needed: Level, level_max: Level) -> io::Result<()> {
     if needed <= level_max {
         return Ok(());
@@ -110,9 +111,11 @@ fn require_level(needed: Level, level_max: Level) -> io::Result<()> {
 }
 
 impl StateMachine {
-    /// An empty state; openraft installs the newest snapshot and replays the log behind it.
-    /// It takes no part in anything above `level_max`.
-    /// `log` is only read: what of it a snapshot passes over.
+    /// Creates an empty state machine, into which openraft installs the newest snapshot and replays
+    /// the log.
+    ///
+    /// It rejects anything above `level_max`. `log` is only read, for the entries that a snapshot
+    /// skips.
     pub(crate) fn new(
         env: Env,
         snapshots: SnapshotStore,
@@ -151,17 +154,17 @@ impl StateMachine {
         }
     }
 
-    /// Has this witness look at each state before it is published.
+    /// Sets an observer that sees each state before it is published.
     pub(crate) fn seen_by(self, witness: Option<Witness>) -> Self {
         Self { witness, ..self }
     }
 
-    /// Log time of the state in the newest snapshot.
+    /// Returns the shared log time of the state in the newest snapshot.
     pub(crate) fn snapshot_time(&self) -> Arc<AtomicU64> {
         self.snapshot_time.clone()
     }
 
-    /// What keeps bundles that no entry brings any more.
+    /// Returns the helper that saves the bundles of skipped entries.
     pub(super) fn passed_over(&self) -> PassedOver {
         self.passed_over.clone()
     }
@@ -171,22 +174,22 @@ impl StateMachine {
         self.guard.clone()
     }
 
-    /// This node's part of the audit log.
+    /// Returns this node's audit log.
     pub(crate) fn book(&self) -> Book {
         self.book.clone()
     }
 
-    /// What the last entries did.
+    /// Returns the buffer of recent updates.
     pub(crate) fn feed(&self) -> Feed {
         self.feed.clone()
     }
 
-    /// Every state as it is applied, the newest only.
+    /// Subscribes to the latest applied state.
     pub(crate) fn subscribe(&self) -> watch::Receiver<Published> {
         self.published.subscribe()
     }
 
-    /// Who is revoked; wakes nobody for anything else.
+    /// Subscribes to revocations. Other changes do not wake the receiver.
     pub(crate) fn subscribe_to_revocations(&self) -> watch::Receiver<Revocations> {
         self.revocations.subscribe()
     }
@@ -228,7 +231,8 @@ impl StateMachine {
         let request = codec::decode_request(bytes).map_err(unreadable)?;
         require_level(request.command.level(), self.level_max)?;
         if let Command::RaiseLevel(command) = &request.command {
-            // Before this node is at the level: an older program is to be refused by HOME.
+            // Record the level in the `HOME` file before applying it, so that an older version
+            // refuses this directory.
             self.home.raise_level(command.to).map_err(io::Error::other)?;
         }
         let voters = &self.nodes.0;
@@ -251,7 +255,7 @@ impl StateMachine {
             }
             match event {
                 Event::AuditSegmentClosed { segment } => batch.closed.push(segment.clone()),
-                // Counted where the answer goes out from: by one node of all.
+                // Count only on the node that responds, so that each event is counted once.
                 Event::Audited { is_refused, .. } if batch.is_asked => {
                     telemetry::audited(*is_refused);
                 }
@@ -283,10 +287,10 @@ impl RaftStateMachine<C> for StateMachine {
     where
         Strm: Stream<Item = Result<EntryResponder<C>, io::Error>> + Unpin + OptionalSend,
     {
-        // Answers go out only after the batch is published, so that whoever hears of a write
-        // also finds it in this node's state.
+        // Send responses only after the batch is published, so that a caller can read its write
+        // from this node's state.
         let mut answers = Vec::new();
-        // Since the first entry was there: what comes before is waiting for writes.
+        // Time the batch from its first entry, to exclude the wait for writes.
         let mut began = None;
         let mut batch = Batch::default();
         while let Some(entry) = entries.next().await {
@@ -310,8 +314,8 @@ impl RaftStateMachine<C> for StateMachine {
                 answers.push((responder, outcome));
             }
         }
-        // Before anybody hears of it, and so before any snapshot of a state that lacks them: what left
-        // the state is in a file, or the node stops.
+        // Segments that left the state must be written before the state is published, and therefore
+        // before any snapshot lacks them. A failure stops the node.
         if !batch.closed.is_empty() {
             let (book, closed) = (self.book.clone(), batch.closed);
             self.env
@@ -325,7 +329,7 @@ impl RaftStateMachine<C> for StateMachine {
             batch.carried.iter().map(|(id, bytes)| (*id, bytes.len() as u64)).collect();
         let mut arriving = None;
         if !brought.is_empty() {
-            // Without a sync: the log has them until a snapshot takes its place.
+            // No sync is needed, because the log keeps them until a snapshot replaces it.
             arriving = Some(self.passed_over.put(batch.carried, false).await?);
         }
         self.publish();
@@ -362,7 +366,7 @@ impl RaftStateMachine<C> for StateMachine {
         meta: &SnapshotMeta,
         snapshot: SnapshotData,
     ) -> Result<(), io::Error> {
-        // This node's own newest came after a sync of what it covers.
+        // This node's own snapshot was written after its bundles were synced.
         let is_own = self.snapshots.newest().is_some_and(|own| own.meta() == meta);
         let mut kept = Vec::new();
         if let Some(last) = meta.last_log_id.filter(|_| !is_own) {
@@ -395,7 +399,7 @@ impl RaftStateMachine<C> for StateMachine {
         self.state = state;
         self.last_applied = meta.last_log_id;
         self.set_membership(meta.last_membership.clone());
-        // One of the entries that it stands for may have done it.
+        // One of the entries that the snapshot covers may have reset the log time.
         self.time_set_at = LogIndex::new(meta.last_log_id.map_or(0, |id| id.index()));
         self.feed.begin_after(self.time_set_at);
         self.publish();
@@ -411,7 +415,7 @@ impl RaftStateMachine<C> for StateMachine {
     }
 }
 
-/// A state as of one moment, to be written to a snapshot file while `apply` goes on.
+/// A copy of the state that is written to a snapshot file while `apply` continues.
 pub(crate) struct Builder {
     env: Env,
     snapshots: SnapshotStore,
@@ -433,8 +437,8 @@ impl RaftSnapshotBuilder<C> for Builder {
         let snapshot = self
             .env
             .blocking("build-snapshot", move || {
-                // The log behind a snapshot is not replayed, and is purged: what came by it has to be
-                // on stable storage by itself.
+                // Entries covered by a snapshot are purged and never replayed, so their inline
+                // bundles must be on stable storage first.
                 carried.sync().map_err(io::Error::other)?;
                 guard.save()?;
                 SnapshotData::write(&snapshots, &written, &state)

@@ -1,4 +1,4 @@
-//! What the log carries is never in the page cache alone when the log goes.
+//! Tests that inline bundles reach stable storage before their log entries are deleted.
 
 use std::path::Path;
 
@@ -98,7 +98,7 @@ async fn invariant_b1_a_snapshot_is_written_after_what_the_log_brought_is_synced
             builder.build_snapshot().await.unwrap();
         }
         drop(machine);
-        // Without one the log still has it: nobody syncs for it alone.
+        // Without a snapshot, the log still has the bundle, so it is not synced.
         assert_eq!(held_after_a_power_cut(&disk, id), with_snapshot);
     }
 }
@@ -120,7 +120,7 @@ async fn invariant_b1_a_snapshot_of_the_leader_passes_over_no_bundle_in_this_nod
     assert!(held_after_a_power_cut(&disk, id));
 }
 
-/// Nobody is there.
+/// A network in which every peer is unreachable.
 struct Alone;
 
 impl RaftNetworkFactory<C> for Alone {
@@ -165,7 +165,7 @@ impl RaftNetworkV2<C> for Alone {
     }
 }
 
-/// A snapshot of the leader of term 2, which covers entry 1 and has another entry 2.
+/// Returns a snapshot from the leader of term 2 that covers entry 1 and has a different entry 2.
 fn contradicting() -> (Vote, SnapshotMeta, SnapshotData) {
     let theirs = machine(&SimDisk::new());
     let meta = SnapshotMeta { last_log_id: Some(log_id(2, 2, 2)), ..SnapshotMeta::default() };
@@ -173,7 +173,7 @@ fn contradicting() -> (Vote, SnapshotMeta, SnapshotData) {
     (Vote { committed: true, ..Vote::new(2, 2) }, meta, data)
 }
 
-/// A node whose log alone has a bundle, in entry 1 of 2.
+/// Returns a node that has a bundle only in its log, in entry 1 of 2.
 async fn with_log(disk: &SimDisk) -> (openraft::Raft<C, StateMachine>, PassedOver, BundleId) {
     let ours = machine(disk);
     let (id, bytes) = bundle();
@@ -191,7 +191,7 @@ async fn with_log(disk: &SimDisk) -> (openraft::Raft<C, StateMachine>, PassedOve
     (raft, passed_over, id)
 }
 
-/// openraft deletes such entries before it has the snapshot installed.
+/// openraft deletes the conflicting entries before it installs the snapshot.
 #[tokio::test]
 async fn invariant_b1_a_snapshot_that_contradicts_this_nodes_log_costs_no_bundle_in_it() {
     let disk = SimDisk::new();
@@ -226,18 +226,19 @@ fn invariant_r3_what_could_not_be_synced_stays_to_be_synced() {
         let carried = Carried::new(Env::system(), store.clone(), Arc::new(MemoryLedger::new()));
         let (id, bytes) = bundle();
         let arriving = carried.put(&[(id, bytes.clone())]).unwrap();
-        // The log brings it, and a snapshot passes over it: it arrives until both are done.
+        // A bundle written both by `apply` and for a snapshot stays protected until both guards are
+        // dropped.
         drop(carried.put(&[(id, bytes)]).unwrap());
         assert_eq!(carried.arriving(), [id].into());
         drop(arriving);
         assert!(carried.arriving().is_empty());
         store.inject(Fault::Error(Operation::Finish));
-        // For others nothing is synced, so nothing fails.
+        // Unrelated bundles trigger no sync, so nothing fails.
         carried.sync_for(&[BundleId::ZERO]).unwrap();
         carried.sync_for(&[id]).unwrap_err();
         if is_synced {
             carried.sync_for(&[id]).unwrap();
-            // And no more syncs than are needed.
+            // No sync happens when nothing is unsynced.
             store.inject(Fault::Error(Operation::Finish));
             carried.sync().unwrap();
         }

@@ -1,6 +1,7 @@
-//! Bundles stay while a snapshot with them is read (invariant B2). That needs no lease in the log: a
-//! snapshot counts only where one leader led from its first byte to its last (S1), and as long as it
-//! leads nobody else can append an entry that takes a bundle away.
+//! Prevents the deletion of bundles while a snapshot that includes them is read (invariant B2).
+//!
+//! No lease in the log is needed. A snapshot is valid only if one leader held leadership throughout
+//! (S1), and during that time no other node can append an entry that deletes a bundle.
 
 use std::sync::Arc;
 
@@ -11,7 +12,7 @@ use tokio::sync::watch;
 
 use super::node::RaftNode;
 
-/// Who reads all bundles, and who takes some away; never both at one time.
+/// Mutual exclusion between readers of all bundles and log entries that delete bundles.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Staying(Arc<watch::Sender<Counts>>);
 
@@ -21,25 +22,25 @@ struct Counts {
     taking: usize,
 }
 
-/// While it lives, no bundle that the state needs goes.
+/// While this guard exists, no bundle that the state needs is deleted.
 #[derive(Debug)]
 pub(crate) struct AllStay(Staying);
 
-/// An entry that takes bundles away is on its way.
+/// Held while an entry that deletes bundles is pending.
 #[derive(Debug)]
 pub(super) struct SomeGo(Staying);
 
 impl Staying {
-    /// Keeps everything; waits for the entries on their way.
+    /// Blocks new deletions and waits for the pending ones.
     async fn keep(&self) -> AllStay {
         self.0.send_modify(|counts| counts.reading += 1);
         let all_stay = AllStay(self.clone());
-        // It fails only when the sender is gone, which is held here.
+        // This fails only if the sender is dropped, and `self` owns it.
         let _ = self.0.subscribe().wait_for(|counts| counts.taking == 0).await;
         all_stay
     }
 
-    /// `None` while everything is kept.
+    /// Returns a permit to delete bundles, or `None` while deletions are blocked.
     fn take(&self) -> Option<SomeGo> {
         let may = self.0.send_if_modified(|counts| {
             let may = counts.reading == 0;
@@ -75,11 +76,11 @@ fn takes_bundles(command: &Command) -> bool {
 }
 
 impl RaftNode {
-    /// On the leader: has every bundle stay that the state needs from now on, as long as it leads and
-    /// what is given back lives. What takes some away and was in the log before is applied.
+    /// Blocks the deletion of bundles for as long as this node leads and the returned guard exists.
+    /// Leader only.
     ///
-    /// # Errors
-    /// `UNAVAILABLE` when that is not applied in time.
+    /// Deletions that are already in the log are applied first. Fails with `UNAVAILABLE` if that
+    /// times out.
     pub(crate) async fn keep_bundles(&self) -> Result<AllStay, ApiError> {
         let answered = tokio::time::timeout(self.timing.leader_patience(), self.staying.keep());
         let all_stay = answered.await.map_err(|_| {
@@ -90,15 +91,13 @@ impl RaftNode {
         Ok(all_stay)
     }
 
-    /// Whether entries that take bundles away are refused for now.
+    /// Returns whether entries that delete bundles are currently rejected.
     pub(crate) fn keeps_bundles(&self) -> bool {
         self.staying.is_kept()
     }
 
-    /// Before such an entry is appended; held until it is answered.
-    ///
-    /// # Errors
-    /// `BUSY` while every bundle stays.
+    /// Returns a permit if the command deletes bundles, which must be held until the entry is
+    /// answered. Fails with `BUSY` while deletions are blocked.
     pub(super) fn may_take_bundles(&self, command: &Command) -> Result<Option<SomeGo>, ApiError> {
         if !takes_bundles(command) {
             return Ok(None);

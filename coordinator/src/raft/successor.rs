@@ -1,24 +1,26 @@
-//! Who takes over when the leader stops as planned. A choice over plain numbers, so that it can be
-//! tested without a fleet.
+//! Chooses the next leader for a planned shutdown. It uses only plain values, so it can be tested
+//! without a fleet.
 
 use std::time::Duration;
 
 use proto_types::NodeId;
 
-/// What the leader knows of another member.
+/// The leader's view of another member.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Follower {
     pub(super) node: NodeId,
     pub(super) is_voter: bool,
-    /// Last index of its log that is known to be the leader's; `None` when nothing is known.
+    /// Last index known to match the leader's log, or `None` if unknown.
     pub(super) matched: Option<u64>,
-    /// How long ago it last answered; `None` when it never did.
+    /// Time since its last response, or `None` if it never responded.
     pub(super) silent: Option<Duration>,
 }
 
-/// The voter with the longest log, of those that answered within `patience`; of equals the one
-/// that answered last. One that is behind must first catch up, and one that does not answer lets
-/// the fleet wait for an election, which is what handing over is to spare it.
+/// Returns the voter with the longest log among those that responded within `patience`. Ties go to
+/// the most recent response.
+///
+/// A lagging voter would have to catch up first. An unresponsive one would force an election, which
+/// the transfer is meant to avoid.
 pub(super) fn successor(
     followers: impl IntoIterator<Item = Follower>,
     patience: Duration,
@@ -56,10 +58,10 @@ mod tests {
         for (followers, expected) in [
             (vec![follower(2, 10, 50), follower(3, 12, 100)], Some(3)),
             (vec![follower(2, 12, 50), follower(3, 10, 0)], Some(2)),
-            // Silent for too long, whatever it had.
+            // A node that is silent for too long is excluded, regardless of its log.
             (vec![follower(2, 10, 50), follower(3, 12, 601)], Some(2)),
             (vec![follower(2, 10, 600)], Some(2)),
-            // Of equals, the one heard of last.
+            // A tie goes to the most recent response.
             (vec![follower(2, 12, 90), follower(3, 12, 10)], Some(3)),
             (vec![learner, unknown, unheard, follower(2, 1, 0)], Some(2)),
             (vec![learner, unknown, unheard], None),

@@ -1,4 +1,4 @@
-//! openraft's own storage suite over the real log, the real snapshot files and the real state.
+//! Runs openraft's storage test suite against the real log, snapshot files and state machine.
 
 use std::sync::Arc;
 

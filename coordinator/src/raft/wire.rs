@@ -1,5 +1,6 @@
-//! Raft's messages as versioned bytes: protobuf around the parts that `storage::raft_codec`
-//! writes, so that disk and wire never disagree. A leading byte tells the version.
+//! Wire format of Raft messages: a version byte followed by protobuf.
+//!
+//! The fields are encoded by `storage::raft_codec`, so the disk and wire formats cannot diverge.
 
 use openraft::alias::{LogIdOf, SnapshotMetaOf, VoteOf};
 use openraft::raft::{
@@ -15,7 +16,7 @@ use storage::snapshots::SnapshotDigest;
 
 use super::history::{History, LogPrefix};
 
-/// Version of all messages here; the receiver refuses a newer one in words.
+/// Version of all Raft messages. The receiver rejects any other version with a descriptive error.
 pub(crate) const VERSION: u8 = 1;
 
 #[derive(Message)]

@@ -1,4 +1,4 @@
-//! Frozen bytes: a coordinator of another version reads these, and writes them.
+//! Compatibility tests for the exact bytes that coordinators of other versions read and write.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Debug;
@@ -10,7 +10,8 @@ use storage::raft_types::{
 
 use super::*;
 
-/// Written to these bytes, and read from them as what it was; openraft's messages have no equality.
+/// Asserts that a message encodes to `bytes` and decodes back. It compares debug output, because
+/// openraft's messages do not implement `PartialEq`.
 #[track_caller]
 fn frozen<M: Debug>(
     message: &M,
@@ -27,7 +28,7 @@ fn vote_of(term: u64, node_id: u64) -> Vote {
     Vote { leader_id: LeaderId { term, node_id }, committed: true }
 }
 
-/// One that nobody has agreed to yet.
+/// Returns an uncommitted vote.
 fn asked_by(term: u64, node_id: u64) -> Vote {
     Vote { committed: false, ..vote_of(term, node_id) }
 }

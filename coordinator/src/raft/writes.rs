@@ -1,6 +1,8 @@
-//! Writes on their way into the log. What is asked for while others are under way goes in together:
-//! one entry after the other would cost an fsync, a message to each follower and a new view of the
-//! state each. Nobody waits where little is written.
+//! Batches writes to the Raft log (group commit).
+//!
+//! Writes that arrive while others are in flight are submitted together. Otherwise each would cost
+//! an fsync, a message to every follower and a new state view. Under low load, writes are not
+//! delayed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -19,23 +21,24 @@ use super::node::{internal, not_leader, stopped};
 use super::state_machine::StateMachine;
 use super::staying::SomeGo;
 
-/// Under way at a time: while one is written here, another one is at the followers.
+/// Maximum number of batches in flight, so that one is written locally while another is being
+/// replicated.
 const BATCHES_MAX: usize = 2;
-/// How long a batch may hold up the next one: one that waits for a majority that is gone may take
-/// any time, and whoever comes then has to hear that.
+/// Maximum time that a batch may delay the next one. A batch without a quorum can hang
+/// indefinitely, and later callers must still get an answer.
 const HELD_UP_MAX: Duration = Duration::from_millis(50);
-/// So many entries are worth a batch of their own while another one is under way. Fewer wait a little for
-/// company: each batch costs all of them.
+/// Minimum size for submitting a batch while another is in flight. A smaller batch waits briefly
+/// for more entries, because every batch has a fixed cost.
 const ENTRIES_WORTH: usize = 16;
 const COMPANY_MAX: Duration = Duration::from_millis(5);
-/// Entries of a batch; each has at most 16 KiB.
+/// Maximum number of entries per batch. Each is at most 16 KiB.
 const ENTRIES_MAX: usize = 128;
-/// Who comes after so many is not taken before others are.
+/// Queue capacity. Further writers wait until there is space.
 const WAITING_MAX: usize = 1024;
 
 type Answer = Result<WriteResponse<C>, ApiError>;
 
-/// The way into the log. Clones lead to the same.
+/// A handle for submitting writes. Clones share one queue.
 #[derive(Clone)]
 pub(super) struct Writes(mpsc::Sender<Waiting>);
 
@@ -44,15 +47,15 @@ struct Waiting {
     caller: Caller,
 }
 
-/// Who asked; may have gone away.
+/// The caller of a write, which may have been canceled.
 struct Caller {
     answer: oneshot::Sender<Answer>,
-    /// Held until it is known what became of the entry, whether anybody waits for that or not.
+    /// Held until the entry's result is known, even if the caller is no longer waiting.
     _taking: Option<SomeGo>,
 }
 
 impl Writes {
-    /// Begins to take writes; ends when the last clone is gone.
+    /// Starts the batching task, which ends when the last clone is dropped.
     pub(super) fn start(env: &Env, this: NodeId, raft: Raft<C, StateMachine>) -> Self {
         let (sender, waiting) = mpsc::channel(WAITING_MAX);
         let submitting = Submitting { env: env.clone(), this, raft };
@@ -60,8 +63,8 @@ impl Writes {
         Self(sender)
     }
 
-    /// Returns when the command is committed and applied. Refused where this node does not lead.
-    /// `taking`: for entries that take bundles away.
+    /// Waits until the command is committed and applied. Fails if this node is not the leader.
+    /// `taking` is the permit for an entry that deletes bundles.
     pub(super) async fn write(&self, command: Command, taking: Option<SomeGo>) -> Answer {
         let (answer, answered) = oneshot::channel();
         let ended = |_| stopped("it no longer accepts writes");
@@ -71,19 +74,19 @@ impl Writes {
     }
 }
 
-/// How many batches are under way; each of them holds a clone.
+/// Counts the batches in flight. Each batch holds a clone.
 #[derive(Clone, Default)]
 struct UnderWay(Arc<watch::Sender<usize>>);
 
 impl UnderWay {
-    /// Another one begins; it has ended when what is given back is dropped.
+    /// Counts a new batch until the returned guard is dropped.
     fn begin(&self) -> Batch {
         self.0.send_modify(|count| *count += 1);
         Batch(self.clone())
     }
 
-    /// Takes who comes until the batch may go: at once where none is under way; beside another one when
-    /// it is worth its cost, or has waited for that.
+    /// Collects writes until the batch may be submitted: immediately if none is in flight, and
+    /// otherwise once it is large enough or has waited long enough.
     async fn gather(&self, waiting: &mut mpsc::Receiver<Waiting>, batch: &mut Vec<Waiting>) {
         let mut counts = self.0.subscribe();
         let company = tokio::time::sleep(COMPANY_MAX);
@@ -105,7 +108,7 @@ impl UnderWay {
     }
 }
 
-/// A batch under way.
+/// Guard for a batch in flight.
 struct Batch(UnderWay);
 
 impl Drop for Batch {
@@ -128,10 +131,10 @@ impl Submitting {
             if waiting.recv_many(&mut batch, ENTRIES_MAX).await == 0 {
                 return;
             }
-            // What is held up for so long goes on its own.
+            // After the timeout, submit the batch regardless of those in flight.
             let gathered = under_way.gather(&mut waiting, &mut batch);
             let _ = tokio::time::timeout(HELD_UP_MAX, gathered).await;
-            // Who does not wait any more was told that it may not be written.
+            // Skip callers that timed out. Their error already allows for the write not happening.
             batch.retain(|one| !one.caller.answer.is_closed());
             if batch.is_empty() {
                 continue;
@@ -151,7 +154,7 @@ impl Submitting {
                     let mut answers =
                         written.map(|one| answer_of(this, one)).zip(futures::stream::iter(callers));
                     while let Some((answer, caller)) = answers.next().await {
-                        // A caller that went away does not want to know.
+                        // The caller may have been canceled.
                         let _ = caller.answer.send(answer);
                     }
                     drop(batch);

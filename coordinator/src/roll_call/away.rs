@@ -1,16 +1,16 @@
-//! Which coordinators do not answer the leader, and what is worth a line of its log: that one is gone, now and then
-//! that it still is, and that it is back.
+//! Tracks the coordinators that do not respond to the leader, and decides when to log it: when one
+//! becomes unreachable, periodically while it stays so, and when it returns.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use proto_types::NodeId;
 
-/// Whoever answers again within this time was busy.
+/// Time without a response after which a node counts as unreachable instead of busy.
 const GONE_MS: u64 = 5000;
-/// Between two lines of one that is gone.
+/// Interval between log messages about an unreachable node.
 const AGAIN_MS: u64 = 10 * 60 * 1000;
 
-/// What is to be said of a node.
+/// A reachability event to log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Word {
     Gone,
@@ -24,14 +24,14 @@ struct Silence {
     said_ms: Option<u64>,
 }
 
-/// Who is away, in elapsed milliseconds.
+/// The unresponsive nodes. Times are elapsed milliseconds.
 #[derive(Debug, Default)]
 pub(super) struct Away {
     silent: BTreeMap<NodeId, Silence>,
 }
 
 impl Away {
-    /// Notes whether a node answered in this round.
+    /// Records whether a node responded in this round, and returns the event to log, if any.
     pub(super) fn note(&mut self, node: NodeId, answers: bool, now_ms: u64) -> Option<Word> {
         if answers {
             let silence = self.silent.remove(&node)?;
@@ -50,12 +50,12 @@ impl Away {
         Some(word)
     }
 
-    /// How long a node has not answered; `None` if it did in the last round.
+    /// Returns how long a node has been unresponsive, or `None` if it responded in the last round.
     pub(super) fn away_ms(&self, node: NodeId, now_ms: u64) -> Option<u64> {
         self.silent.get(&node).map(|silence| now_ms.saturating_sub(silence.since_ms))
     }
 
-    /// Forgets who does not belong to the fleet any more.
+    /// Forgets the nodes that are no longer members.
     pub(super) fn keep(&mut self, members: &BTreeSet<NodeId>) {
         self.silent.retain(|node, _| members.contains(node));
     }
@@ -69,7 +69,7 @@ mod tests {
     fn a_line_when_a_node_is_gone_one_now_and_then_and_one_when_it_is_back() {
         let (mut away, node) = (Away::default(), NodeId::new(2));
         let mut said = Vec::new();
-        // Busy for a moment, then gone for 25 minutes.
+        // The node is briefly busy, then unreachable for 25 minutes.
         for second in 0..1600 {
             let answers = !(10..13).contains(&second) && !(20..1520).contains(&second);
             if let Some(word) = away.note(node, answers, second * 1000) {

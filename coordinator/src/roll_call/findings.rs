@@ -1,4 +1,4 @@
-//! What the roll call tells people, in words.
+//! Messages for the findings that peer heartbeats raise.
 
 use std::collections::BTreeMap;
 

@@ -1,30 +1,30 @@
-//! Whose disk is slow, and whether the leader's is so slow that another should lead: over the
-//! figures that every coordinator gives of its own log.
+//! Detects slow disks from each coordinator's log sync latency, and decides whether leadership
+//! should move to a node with a faster one.
 
 use std::collections::BTreeMap;
 
 use proto_types::NodeId;
 use storage::log::SyncFigure;
 
-/// A disk is slow when the median of its log's syncs takes at least this,
+/// Minimum median sync latency for a disk to count as slow.
 const SLOW_MICROS: u64 = 100_000;
-/// and this many times what the fastest other voter's takes.
+/// A slow disk must also be this many times slower than the fastest other voter's.
 const SLOW_RATIO: u64 = 4;
-/// Of fewer syncs in the last seconds nothing is said,
+/// Minimum number of recent syncs needed to evaluate a disk.
 const SYNCS_MIN: u32 = 5;
-/// unless they take this long: a disk that hangs ends none.
+/// Latency at which fewer syncs are enough, because a hanging disk completes none.
 const HANGS_MICROS: u64 = 1_000_000;
-/// It counts when it has lasted this long, and is over when it was not so for as long.
+/// How long a disk must be slow before it is reported, and fast again before the report clears.
 pub(super) const LASTS_MS: u64 = 10_000;
-/// Between two moves of leadership by this node: a fleet must not be led in circles.
+/// Minimum interval between leadership transfers by this node, to prevent flapping.
 pub(super) const MOVE_EVERY_MS: u64 = 3 * 60 * 1000;
 
-/// What is known of a voter.
+/// The disk statistics and readiness of a voter.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Voter {
-    /// Of its log, as it told in the last seconds.
+    /// Its most recently reported log sync statistics.
     pub(super) syncs: SyncFigure,
-    /// Whether it answers and has all but the last entries.
+    /// Whether it is responsive and nearly caught up.
     pub(super) is_ready: bool,
 }
 
@@ -33,8 +33,8 @@ fn known(voter: &Voter) -> Option<u64> {
     (recent >= SYNCS_MIN || median_micros >= HANGS_MICROS).then_some(median_micros)
 }
 
-/// Whether the disk of `node` is slow beside the fastest of the others; `None` where too little
-/// is known of it or of them.
+/// Returns whether the disk of `node` is slow compared with the fastest other voter's, or `None` if
+/// there is too little data.
 pub(super) fn is_slow(node: NodeId, voters: &BTreeMap<NodeId, Voter>) -> Option<bool> {
     let own = known(voters.get(&node)?)?;
     let others = voters.iter().filter(|(other, _)| **other != node);
@@ -42,9 +42,10 @@ pub(super) fn is_slow(node: NodeId, voters: &BTreeMap<NodeId, Voter>) -> Option<
     Some(own >= SLOW_MICROS && own >= fastest.saturating_mul(SLOW_RATIO))
 }
 
-/// Who should lead in the place of `leader`, whose disk is slow: the voter with the fastest disk,
-/// of those that are ready. Only where those that are ready and not slow are a majority, for with
-/// fewer every write waits for a slow disk whoever leads.
+/// Returns the ready voter with the fastest disk, to replace a leader whose disk is slow.
+///
+/// Returns `None` unless the ready, fast voters form a quorum. Otherwise every write waits for a
+/// slow disk under any leader.
 pub(super) fn better(leader: NodeId, voters: &BTreeMap<NodeId, Voter>) -> Option<NodeId> {
     let fit = voters.iter().filter(|(node, voter)| {
         **node != leader && voter.is_ready && is_slow(**node, voters) == Some(false)
@@ -98,7 +99,7 @@ mod tests {
         for (voters, expected) in [
             (vec![voter(500), voter(3), voter(2)], Some(3)),
             (vec![voter(500), voter(2), voter(2)], Some(2)),
-            // One fast voter is no majority: it would wait for the slow disk as well.
+            // One fast voter is not a quorum, so it would still wait for a slow disk.
             (vec![voter(500), voter(2), voter(400)], None),
             (vec![voter(500), voter(2), away(2)], None),
             (vec![voter(500), voter(2), unknown()], None),

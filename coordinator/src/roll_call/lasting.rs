@@ -1,18 +1,17 @@
-//! What counts only once it has lasted: a measure that is bad for a moment is nothing to tell, and
-//! one that is good for a moment is not mended.
+//! Debounces a per-node condition, so that a brief change neither raises nor clears a finding.
 
 use std::collections::BTreeMap;
 
 use proto_types::NodeId;
 
-/// Of each node, what it is and since when, in elapsed milliseconds.
+/// Each node's current condition and when it began, in elapsed milliseconds.
 #[derive(Debug, Default)]
 pub(super) struct Lasting {
     since: BTreeMap<NodeId, (bool, u64)>,
 }
 
 impl Lasting {
-    /// Notes how a node is now. `Some` once it has been so for `after_ms`.
+    /// Records a node's condition, and returns it once it has been stable for `after_ms`.
     pub(super) fn note(
         &mut self,
         node: NodeId,
@@ -27,7 +26,7 @@ impl Lasting {
         (now_ms.saturating_sub(entry.1) >= after_ms).then_some(is_bad)
     }
 
-    /// Forgets a node of which nothing is known at the moment.
+    /// Forgets a node whose condition is currently unknown.
     pub(super) fn forget(&mut self, node: NodeId) {
         self.since.remove(&node);
     }

@@ -1,4 +1,5 @@
-//! Which level the fleet may have: what every member, voter or not, says that it supports.
+//! Feature level negotiation: the fleet may use only a level that every member, voter or not,
+//! reports as supported.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,35 +8,32 @@ use proto_types::{Code, Level, NodeId};
 
 use super::{Answer, HEARD_MS};
 
-/// The levels a program works with. Also what an older one is held to by `upgrade.level_max`.
+/// The range of feature levels that a node supports. `upgrade.level_max` can lower the maximum.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Levels {
-    /// The lowest level of a fleet, and of a peer, that it works with.
+    /// The lowest fleet or peer level that it works with.
     pub(crate) min: Level,
-    /// The highest level that it can apply, decode and answer.
+    /// The highest level that it can apply, decode and serve.
     pub(crate) max: Level,
 }
 
 impl Levels {
-    /// Those of this program, or up to `max`: a config file names none above the program's own, a test
-    /// the next one.
+    /// Returns this version's levels, with `max` as the maximum if given. A config file cannot
+    /// exceed this version's level, but a test can.
     #[must_use]
     pub(crate) fn up_to(max: Option<Level>) -> Self {
         Self { min: Level::OLDEST, max: max.unwrap_or(Level::NEWEST) }
     }
 
-    /// As another node says them; one that says nothing is held back to the first.
+    /// Parses the levels that another node reports. A node that reports none supports only level 1.
     #[must_use]
     pub(crate) fn told(min: u32, max: u32) -> Self {
         let level = |number: u32| u16::try_from(number).ok().filter(|n| *n > 0).map(Level::new);
         Self { min: level(min).unwrap_or_default(), max: level(max).unwrap_or_default() }
     }
 
-    /// Checks that a program of these levels can work with a peer of those in a fleet of this
-    /// active level.
-    ///
-    /// # Errors
-    /// `UNSUPPORTED_VERSION`, with whose program is too old.
+    /// Checks that this node can work with a peer in a fleet at level `active`. Fails with
+    /// `UNSUPPORTED_VERSION`, naming the node that is too old.
     pub(crate) fn check_peer(
         self,
         peer: NodeId,
@@ -68,10 +66,8 @@ impl Levels {
         Ok(())
     }
 
-    /// Checks that a program of these levels can take part in a fleet of this active level.
-    ///
-    /// # Errors
-    /// `UNSUPPORTED_VERSION`.
+    /// Checks that this node can participate in a fleet at level `active`. Fails with
+    /// `UNSUPPORTED_VERSION` otherwise.
     pub(crate) fn check_fleet(self, active: Level) -> Result<(), ApiError> {
         if active <= self.max {
             return Ok(());
@@ -92,21 +88,21 @@ impl Levels {
     }
 }
 
-/// Who holds the level back.
+/// The node that prevents the feature level from rising.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) enum HeldBack {
-    /// It has not answered in the last few seconds.
+    /// The node has not responded in the last few seconds.
     NotHeard(NodeId),
-    /// Its program is too old.
+    /// The node's version is too old.
     Older {
         node: NodeId,
         max: Level,
-        /// Of its program.
+        /// Its software version.
         version: String,
     },
 }
 
-/// The highest level that every member supports, or the first of them that does not support
+/// Returns the highest level that every member supports, or the first member that does not support
 /// `wanted`.
 pub(crate) fn supported(
     members: &BTreeSet<NodeId>,
@@ -129,7 +125,7 @@ pub(crate) fn supported(
 }
 
 impl HeldBack {
-    /// Why a command of level `needed` cannot be had.
+    /// Returns the error for a command that requires level `needed`.
     pub(crate) fn refusal(&self, needed: Level, active: Level) -> ApiError {
         match self {
             Self::NotHeard(node) => ApiError::new(
@@ -190,10 +186,10 @@ mod tests {
             (vec![(1, THREE, now), (2, THREE, now), (3, THREE, now)], Ok(THREE)),
             (vec![(1, TWO, now), (2, ONE, now), (3, TWO, now)], older(2)),
             (vec![(1, TWO, now), (2, TWO, now)], silent(3)),
-            // Heard once, but who knows what it runs since.
+            // A stale response does not count, because the node may run another version by now.
             (vec![(1, TWO, now), (2, TWO, now - 5_001), (3, TWO, now)], silent(2)),
             (vec![(1, TWO, now), (2, TWO, now - 5_000), (3, TWO, now)], Ok(TWO)),
-            // One that does not belong to the fleet counts for nothing.
+            // A non-member is ignored.
             (vec![(1, TWO, now), (2, TWO, now), (3, TWO, now), (4, ONE, now)], Ok(TWO)),
         ] {
             assert_eq!(of(&rows), expected, "{rows:?}");
@@ -205,7 +201,7 @@ mod tests {
     fn level_of_peers_and_fleet_is_checked_in_words() {
         let node = NodeId::new(7);
         let levels = |min, max| Levels { min, max };
-        // Own, theirs, active, who is blamed.
+        // Columns: own levels, peer's levels, active level, expected advice.
         for (own, theirs, active, blamed) in [
             (levels(ONE, TWO), levels(ONE, TWO), TWO, None),
             (levels(ONE, TWO), levels(ONE, ONE), ONE, None),

@@ -1,7 +1,9 @@
-//! Log time (invariant T1), over plain numbers: the median of the voters' clocks as this node heard
-//! them, checked against elapsed time. Elapsed time is that of this node's clock that never jumps,
-//! from the last moment at which it knew what log time was; a leader tells the others every second.
-//! An admin may set log time anew: what was known as of an earlier log entry is then over.
+//! Computes log time (invariant T1) as the median of the voters' wall clocks, checked against
+//! elapsed time. Does no I/O.
+//!
+//! Elapsed time is measured on this node's monotonic clock, from the last moment at which it knew
+//! the log time. The leader sends the log time to the other nodes every second. When an admin
+//! resets log time, estimates from earlier log entries become invalid.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -10,29 +12,30 @@ use proto_types::{LogIndex, LogTime, NodeId};
 
 use super::HEARD_MS;
 
-/// A step against elapsed time that nobody believes without a person: five minutes.
+/// Largest clock step, relative to elapsed time, that is accepted without an admin's confirmation:
+/// five minutes.
 pub(super) const JUMP_MS: u64 = 5 * 60 * 1000;
-/// The same where the elapsed time is not known, because every coordinator was stopped: a day.
+/// The limit used when the elapsed time is unknown because all coordinators were stopped: one day.
 pub(super) const UNKNOWN_JUMP_MS: u64 = 24 * 60 * 60 * 1000;
 
-/// A node's wall clock, as this node heard it.
+/// A reading of a node's wall clock.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Heard {
     pub(super) node: NodeId,
-    /// What it said.
+    /// The reported time.
     pub(super) clock: LogTime,
-    /// When, in this node's elapsed time.
+    /// When it was received, in this node's elapsed time.
     pub(super) at_ms: u64,
 }
 
 impl Heard {
-    /// What it would say at `now_ms`.
+    /// Extrapolates the reading to `now_ms`.
     pub(super) fn at(&self, now_ms: u64) -> LogTime {
         self.clock.plus_millis(now_ms.saturating_sub(self.at_ms))
     }
 }
 
-/// What log time is at a moment, and the log entry as of which that is known.
+/// An estimate of log time, and the log entry that it is based on.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Known {
     pub(super) time: LogTime,
@@ -40,76 +43,77 @@ pub(super) struct Known {
 }
 
 impl Known {
-    /// From a message. Programs that do not tell the entry know no better than that it is so now.
+    /// Parses an estimate from a message. Versions that send no index are assumed to be up to date.
     pub(super) fn told(log_time_ms: u64, as_of_index: u64) -> Option<Self> {
         let as_of = if as_of_index == 0 { u64::MAX } else { as_of_index };
         let time = LogTime::from_millis(log_time_ms);
         (log_time_ms > 0).then_some(Self { time, as_of: LogIndex::new(as_of) })
     }
 
-    /// The same, so much later.
+    /// Returns the estimate `millis` later.
     pub(super) fn after(self, millis: u64) -> Self {
         Self { time: self.time.plus_millis(millis), ..self }
     }
 }
 
-/// What a leader's round knows.
+/// The inputs of one round on the leader.
 pub(super) struct Round<'a> {
     /// This node's elapsed time.
     pub(super) now_ms: u64,
-    /// The largest log time there is, as of the last entry applied.
+    /// The highest log time so far, as of the last applied entry.
     pub(super) last: Known,
-    /// The last entry by which log time may have been set anew.
+    /// Index of the last entry that may have reset log time.
     pub(super) time_set_at: LogIndex,
     pub(super) voters: &'a Voters,
     pub(super) heard: &'a [Heard],
-    /// What other nodes know log time to be by elapsed time, as of `now_ms`.
+    /// The other nodes' estimates of log time, extrapolated to `now_ms`.
     pub(super) known_elsewhere: &'a [Known],
-    /// Whether time is frozen.
+    /// Whether log time is frozen.
     pub(super) is_frozen: bool,
 }
 
-/// What came of a round.
+/// The result of a round.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Verdict {
-    /// Log time is the median.
+    /// Log time follows the median.
     Median {
-        /// Milliseconds by which it lies before the largest log time there is: so long log time
-        /// stands still.
+        /// Milliseconds by which the median is behind the highest log time so far. Log time pauses
+        /// for that long.
         behind_ms: u64,
     },
-    /// No majority of the voters' clocks is known: log time goes on by elapsed time.
+    /// There are no clock readings from a quorum of voters. Log time advances by elapsed time.
     TooFew,
-    /// Time is frozen: log time goes on by elapsed time.
+    /// Time is frozen. Log time advances by elapsed time.
     Frozen,
-    /// The median jumped. Log time goes on by elapsed time.
+    /// The median jumped. Log time advances by elapsed time.
     Jumped(Jump),
 }
 
-/// What this node knows of log time.
+/// This node's estimate of log time.
 #[derive(Debug, Clone, Copy, Default)]
 pub(super) struct LogClock {
-    /// Log time and when it was that, in elapsed time; `None`: this node does not know.
+    /// A log time and the elapsed time at which it was valid, or `None` if unknown.
     anchor: Option<(Known, u64)>,
 }
 
 impl LogClock {
-    /// Log time as elapsed time has it; `None` on a node that nobody has told yet.
+    /// Returns the log time extrapolated by elapsed time, or `None` if this node has not received
+    /// one yet.
     pub(super) fn now(&self, now_ms: u64) -> Option<Known> {
         self.anchor.map(|(known, at_ms)| known.after(now_ms.saturating_sub(at_ms)))
     }
 
-    /// Takes over what the leader, or an admin, says that log time is.
+    /// Adopts the log time from the leader or an admin.
     pub(super) fn set(&mut self, known: Known, now_ms: u64) {
         self.anchor = Some((known, now_ms));
     }
 
-    /// Forgets what it knew as of an entry before this one, which set log time anew.
+    /// Discards an estimate that predates `time_set_at`, the entry that reset log time.
     pub(super) fn forget_before(&mut self, time_set_at: LogIndex) {
         self.anchor = self.anchor.filter(|(known, _)| known.as_of >= time_set_at);
     }
 
-    /// A round of the leader, each second.
+    /// Evaluates one round. The leader calls this every second.
     pub(super) fn round(&mut self, round: &Round<'_>) -> Verdict {
         let (now_ms, last) = (round.now_ms, round.last.time);
         let as_of = |time| Known { time, as_of: round.last.as_of };
@@ -132,8 +136,8 @@ impl LogClock {
         };
         let by_ms = difference(median, near);
         let limit = if elapsed.is_some() { JUMP_MS } else { UNKNOWN_JUMP_MS };
-        // Before the first entry there is nothing to jump from. Back against a log time of which
-        // nobody knows the age is no jump: it stands still until the clocks are there.
+        // An empty log has no time to jump from. If the elapsed time is unknown, a step backward is
+        // not a jump; log time pauses until the clocks catch up.
         let is_jump = match elapsed {
             Some(_) => by_ms.unsigned_abs() > limit,
             None => last > LogTime::ZERO && by_ms > 0 && by_ms.unsigned_abs() > limit,
@@ -148,9 +152,10 @@ impl LogClock {
     }
 }
 
-/// The median of the voters' clocks that were heard in the last seconds; `None` where those are no
-/// majority. Of an even number the middle one that is nearer to `near`: so one clock that is far
-/// off does not count while one voter is away.
+/// Returns the median of the voters' recent clock readings, or `None` if they are not a quorum.
+///
+/// With an even number of readings, it picks the middle value closer to `near`, so that one badly
+/// skewed clock has no effect while a voter is down.
 pub(super) fn median(
     voters: &Voters,
     heard: &[Heard],
@@ -186,7 +191,7 @@ fn disagreeing(heard: &[Heard], now_ms: u64, with: LogTime, limit_ms: u64) -> BT
     far.map(|h| h.node).collect()
 }
 
-/// Milliseconds from `b` to `a`.
+/// Returns `a - b` in milliseconds.
 pub(super) fn difference(a: LogTime, b: LogTime) -> i64 {
     if a >= b {
         i64::try_from(a.millis_since(b)).unwrap_or(i64::MAX)

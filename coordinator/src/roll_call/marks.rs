@@ -1,5 +1,7 @@
-//! How far each coordinator's log is known to have reached. The leader hears it and tells all others, and each keeps it in
-//! a file: so a disk that was set back is noticed whoever leads, also after all were stopped.
+//! High-water marks: the log index that each coordinator is known to have acknowledged.
+//!
+//! The leader distributes them and every node saves them to a file, so any leader detects a
+//! rolled-back disk, even after all nodes were stopped.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
@@ -10,39 +12,40 @@ use proto_types::NodeId;
 use storage::acknowledged::{self, Mark, read_marks, write_marks};
 use storage::home::DataDir;
 
-/// Between two looks at whether the file is behind.
+/// Interval at which changed marks are written to the file.
 const WRITE_EVERY: Duration = Duration::from_secs(1);
 
-/// One start of a coordinator.
+/// Identifies one start of a coordinator process.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Start {
-    /// Drawn at each; 0: not told.
+    /// Random ID chosen at each start, or 0 if not reported.
     pub(crate) id: u64,
-    /// Where its log ended then.
+    /// The last index of its log at startup.
     pub(crate) log_index: u64,
 }
 
 impl Start {
-    /// Whether it began without what it had before. The mark has to be from before it told of this start: of a later
-    /// one nothing follows.
+    /// Returns whether the node started without entries that it had acknowledged. `mark` must
+    /// predate the report of this start; a later mark proves nothing.
     pub(super) const fn is_behind(self, mark: Mark) -> bool {
         self.id != 0 && self.id != mark.start_id && self.log_index < mark.log_index
     }
 }
 
-/// What this coordinator knows. A mark never goes back: a committed entry leaves no log.
+/// The marks that this coordinator knows. A mark never decreases, because a committed entry is
+/// never removed from a log.
 pub(crate) struct Marks {
     pub(super) start: Start,
     known: Mutex<acknowledged::Marks>,
 }
 
 impl Marks {
-    /// With what the directory has, for a coordinator whose log ends at `log_index`.
+    /// Loads the saved marks for a coordinator whose log ends at `log_index`.
     pub(crate) async fn load(env: &Env, home: &DataDir, log_index: u64) -> Self {
         let home = home.clone();
         let read =
             env.blocking("read-marks", move || read_marks(&**home.disk(), home.path())).await;
-        // The leader tells them again.
+        // If the file is unreadable, the leader sends the marks again.
         let known = read.ok().and_then(Result::ok).unwrap_or_default();
         Self {
             start: Start { id: env.random.next_u64().max(1), log_index },
@@ -65,7 +68,7 @@ impl Marks {
         }
     }
 
-    /// Those of these nodes, for the others.
+    /// Returns the marks of these nodes, to be sent to the peers.
     pub(super) fn tell(&self, nodes: impl Iterator<Item = NodeId>) -> Vec<v1::Acknowledged> {
         let told = |node: NodeId| {
             let Mark { start_id, log_index } = self.of(node);
@@ -74,14 +77,14 @@ impl Marks {
         nodes.map(told).collect()
     }
 
-    /// What the leader says.
+    /// Merges the marks from the leader.
     pub(super) fn told(&self, told: &[v1::Acknowledged]) {
         for &v1::Acknowledged { node_id, start_id, log_index } in told {
             self.note(NodeId::new(node_id), Mark { start_id, log_index });
         }
     }
 
-    /// Has the file follow, until dropped.
+    /// Saves changed marks to the file until the future is dropped.
     pub(crate) async fn keep(&self, env: &Env, home: &DataDir) {
         let mut written = self.known().clone();
         loop {
@@ -94,7 +97,7 @@ impl Marks {
             let writing = move || write_marks(&**home.disk(), home.path(), &marks);
             match env.blocking("write-marks", writing).await {
                 Ok(Ok(())) => written = known,
-                // What is wrong with the disk is told where something depends on it.
+                // Disk failures are reported by the operations that depend on the disk.
                 failed => {
                     tracing::debug!(?failed, "cannot save the peers' acknowledged log positions")
                 }

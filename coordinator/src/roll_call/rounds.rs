@@ -1,5 +1,8 @@
-//! The leader's rounds: asks every member, takes note, and acts on what the pure parts decide. Every
-//! act is a log entry or a transfer; whoever leads next begins anew.
+//! The leader's heartbeat loop: polls every member, records the responses, and acts on the
+//! decisions of the other submodules.
+//!
+//! Every action is a log entry or a leadership transfer. A new leader starts with fresh tracking
+//! state.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -25,19 +28,20 @@ use crate::raft::{Published, RaftNode};
 use crate::service::core_request;
 use crate::telemetry;
 
-/// Between two rounds.
+/// Interval between rounds.
 const EVERY_MS: u64 = 1000;
-/// Between two looks at whether this node leads: the first round of a leader is not to wait.
+/// Interval between leadership checks, kept short so that a new leader's first round starts
+/// promptly.
 const LOOK: Duration = Duration::from_millis(50);
-/// Who has not answered in this time is asked again in the next round.
+/// Timeout for a member's response. The next round asks again.
 const DEADLINE: Duration = Duration::from_millis(800);
 
-/// A clock that is this far from log time is a finding,
+/// Offset from log time at which a clock counts as skewed.
 const SKEW_MS: u64 = 10_000;
-/// once it has been for this long, and no more when it was not for as long.
+/// How long a clock must be skewed before the finding is raised, and correct before it is cleared.
 const SKEW_LASTS_MS: u64 = 10_000;
 
-/// Holds the roll call as often as this node leads, until dropped.
+/// Sends peer heartbeats whenever this node is the leader, until the future is dropped.
 pub(crate) async fn hold(env: &Env, raft: &RaftNode, peers: &Peers, findings: FindingsConfig) {
     let mut caller = Caller {
         env,
@@ -56,7 +60,7 @@ pub(crate) async fn hold(env: &Env, raft: &RaftNode, peers: &Peers, findings: Fi
         let status = raft.status();
         if status.is_leader {
             let is_due = last_ms.is_none_or(|last| now_ms >= EVERY_MS.saturating_add(last));
-            // A state that lacks the last entries does not know that time was frozen, or set anew.
+            // A state without the latest entries may not show that log time was frozen or reset.
             if !was_leader && caller.catch_up().await.is_err() {
                 tokio::time::sleep(LOOK).await;
                 continue;
@@ -77,19 +81,19 @@ struct Caller<'a> {
     env: &'a Env,
     raft: &'a RaftNode,
     peers: &'a Peers,
-    /// When a node that does not answer is a finding; 0: never.
+    /// Time after which an unresponsive node causes a finding. 0 disables the finding.
     silent_after_ms: u64,
     away: Away,
     skewed: Lasting,
     slow: Lasting,
-    /// When this node last gave leadership away for its slow disk.
+    /// When this node last transferred leadership because of its slow disk.
     moved_ms: Option<u64>,
 }
 
 impl Caller<'_> {
-    /// Waits until this new leader has applied all that was committed before it led.
+    /// Waits until this new leader has applied everything committed before its election.
     async fn catch_up(&self) -> Result<(), ApiError> {
-        // Who is deposed meanwhile may never be answered.
+        // A leader that is deposed in the meantime may never get a response.
         let asked = tokio::time::timeout(self.raft.patience(), self.raft.read_index()).await;
         let late = |_| {
             ApiError::new(
@@ -108,7 +112,8 @@ impl Caller<'_> {
         }
         let known = self.raft.membership().members;
         let members: BTreeSet<NodeId> = known.keys().copied().collect();
-        // Before they are asked: what is known now is not of a later start than the one that answers.
+        // Read the marks before polling, so that none comes from a later start than the one that
+        // responds.
         let before = |node: &NodeId| {
             (*node, self.raft.roll().marks().of(*node), self.raft.acknowledged_by(*node))
         };
@@ -120,7 +125,7 @@ impl Caller<'_> {
         let verdict = roll.judge(&self.raft.membership().voters, &view);
         roll.rounds.send_modify(|rounds| *rounds += 1);
         telemetry::leads(&self.raft.leader_figures(), &self.clock_offsets());
-        // Each may fail when leadership ends meanwhile: the next leader does it.
+        // Each step may fail if leadership is lost. The next leader then performs it.
         for acted in [
             self.level(&view, &members).await,
             self.marks(&view, &before, &silent).await,
@@ -135,7 +140,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Asks all of them. Who did not answer, and why.
+    /// Polls all members. Returns those that did not respond, with the reason.
     async fn ask(&self, members: &BTreeSet<NodeId>) -> BTreeMap<NodeId, String> {
         let roll = self.raft.roll();
         let known = roll.known();
@@ -202,7 +207,8 @@ impl Caller<'_> {
         }
     }
 
-    /// Notes what each has acknowledged, and tells people of one that started without it: nobody who knew answered it then.
+    /// Records each node's acknowledged index, and raises a finding for a node that started behind
+    /// its mark. That happens if no peer that knew the mark responded during its startup check.
     async fn marks(
         &self,
         view: &Published,
@@ -224,7 +230,7 @@ impl Caller<'_> {
         Ok(())
     }
 
-    /// Tells people of coordinators that have not answered for long.
+    /// Raises or clears the findings for coordinators that have been unresponsive for too long.
     async fn silences(
         &self,
         view: &Published,
@@ -242,7 +248,7 @@ impl Caller<'_> {
                     let finding = silent(&topic, *node, member, away_ms);
                     self.settle(view, &topic, Some(finding)).await?;
                 }
-                // What a leader before this one saw stands until it answers.
+                // A finding from a previous leader stays open until the node responds.
                 Some(_) => {}
             }
         }
@@ -257,7 +263,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Raises a finding that does not stand yet, or clears one that does.
+    /// Raises a finding that is not open yet, or clears one that is.
     async fn settle(
         &self,
         view: &Published,
@@ -315,7 +321,7 @@ impl Caller<'_> {
                 let topic = Topic::of_fleet(&CLOCK_BEHIND);
                 let is_behind = behind_ms > log_clock::JUMP_MS;
                 let finding = is_behind.then(|| behind(&topic, behind_ms));
-                // It stands until the clocks are there, and not only until they are near.
+                // The finding stays open until the clocks have fully caught up.
                 if is_behind || behind_ms == 0 {
                     self.settle(view, &topic, finding).await?;
                 }
@@ -325,7 +331,7 @@ impl Caller<'_> {
         }
     }
 
-    /// Milliseconds of every node's clock after log time.
+    /// Returns each node's clock offset from log time, in milliseconds.
     fn clock_offsets(&self) -> BTreeMap<NodeId, i64> {
         let roll = self.raft.roll();
         let now_ms = self.env.clock.elapsed_millis();

@@ -1,4 +1,5 @@
-//! Where scheduled snapshots lie, for whoever has no coordinator left and wants the newest.
+//! Read access to scheduled snapshots without a running coordinator, for finding and fetching the
+//! newest one.
 
 use std::fs::File;
 use std::io::Read;
@@ -11,35 +12,29 @@ use super::plan;
 use super::target::{Target, io_error};
 use crate::config::SnapshotsConfig;
 
-/// The directory or bucket that `[snapshots]` names.
+/// The directory or bucket that the `[snapshots]` section names.
 #[derive(Debug)]
 pub struct Shelf {
     target: Target,
 }
 
 impl Shelf {
-    /// Opens what a coordinator's config names, or a file with that section alone. Asks nobody yet; call
-    /// it where tokio runs.
+    /// Opens the location from a coordinator config, or from a file with only that section. It
+    /// sends no request, and must be called within a Tokio runtime.
     ///
-    /// # Errors
-    /// `INVALID_CONFIG` when there is no such section, or it is wrong.
+    /// Fails with `INVALID_CONFIG` if the section is missing or invalid.
     pub fn open(config: &Path) -> Result<Self, ApiError> {
         let config = SnapshotsConfig::load(config)?;
         Ok(Self { target: Target::open(&config)? })
     }
 
-    /// The name of the newest snapshot; `None` where there is none. Blocking.
-    ///
-    /// # Errors
-    /// When the place cannot be listed.
+    /// Returns the name of the newest snapshot, if there is one. This call blocks.
     pub fn newest(&self) -> Result<Option<String>, ApiError> {
         Ok(plan::newest(self.target.names()?))
     }
 
-    /// The bytes of a snapshot, not yet checked. Blocking, and so is reading.
-    ///
-    /// # Errors
-    /// When it cannot be opened; what is not in a bucket is told by the first read.
+    /// Opens a snapshot for reading, without verifying it. This call and the reader block. For a
+    /// bucket, the first read reports a missing snapshot.
     pub fn read(&self, name: &str) -> Result<Box<dyn Read + Send>, ApiError> {
         if !plan::is_ours(name) {
             let text = format!("{name:?} is not a valid name for a scheduled snapshot");

@@ -1,5 +1,5 @@
-//! Where scheduled snapshots go: a directory, or a bucket. What is written is read back from there
-//! before it counts.
+//! Writes scheduled snapshots to a directory or bucket. A snapshot counts as saved only after it is
+//! read back.
 
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
@@ -19,17 +19,17 @@ use crate::keeper::chain;
 use crate::snapshot_file::{Hashing, META, Meta, ProvingWriter, SnapshotFileError, Written};
 
 const PARTIAL: &str = ".partial";
-/// Longest `meta.json`.
+/// Maximum size of `meta.json`.
 const META_BYTES_MAX: u64 = 64 << 10;
 
-/// A place for snapshots.
+/// A destination for snapshots.
 #[derive(Debug)]
 pub(super) enum Target {
     Directory(PathBuf),
     Bucket(Bucket),
 }
 
-/// A snapshot that was read back and found good.
+/// A snapshot that was read back and verified.
 #[derive(Debug)]
 pub(super) struct Saved {
     pub(super) name: String,
@@ -72,7 +72,7 @@ impl Target {
         }
     }
 
-    /// Refuses a snapshot of a length that this place cannot take. Asks nobody.
+    /// Rejects a snapshot that could be too large for this destination. Sends no request.
     pub(super) fn require_fitting(&self, bytes_max: u64) -> Result<(), ApiError> {
         let Self::Bucket(bucket) = self else { return Ok(()) };
         bucket.require_fitting("a snapshot", bytes_max).map_err(|error| {
@@ -81,8 +81,8 @@ impl Target {
         })
     }
 
-    /// Writes the parts of one snapshot, gives it its name, and reads it back. What is no good is
-    /// removed. Blocking.
+    /// Writes a snapshot's parts under its final name and reads it back. An invalid snapshot is
+    /// deleted. This call blocks.
     pub(super) fn save(
         &self,
         due: LogTime,
@@ -103,7 +103,7 @@ impl Target {
         Ok(Saved { name, index: meta.index, term: meta.term, bytes, sha256 })
     }
 
-    /// Names of everything there.
+    /// Lists the names of all files at the destination.
     pub(super) fn names(&self) -> Result<Vec<String>, ApiError> {
         match self {
             Self::Directory(directory) => {
@@ -122,7 +122,7 @@ impl Target {
         }
     }
 
-    /// The length of what has this name, if anything has.
+    /// Returns the size of the file with this name, if it exists.
     pub(super) fn size(&self, name: &str) -> Result<Option<u64>, ApiError> {
         match self {
             Self::Directory(directory) => {
@@ -137,7 +137,7 @@ impl Target {
         }
     }
 
-    /// Whether it is the same for all coordinators.
+    /// Returns whether all coordinators share this destination.
     pub(super) const fn is_shared(&self) -> bool {
         matches!(self, Self::Bucket(_))
     }
@@ -153,7 +153,7 @@ impl Target {
     }
 }
 
-/// The parts behind `meta.json`, whose bytes were taken already.
+/// A snapshot stream whose `meta.json` has already been read.
 struct Begun {
     meta_bytes: Vec<u8>,
     parts: mpsc::Receiver<Part>,
@@ -167,7 +167,7 @@ fn strange(what: &str) -> ApiError {
     ApiError::new(Code::Internal, format!("the snapshot {what}"))
 }
 
-/// The first entry, which gives the snapshot its name.
+/// Reads the first entry, which determines the snapshot's name.
 fn read_meta(parts: &mut mpsc::Receiver<Part>) -> Result<(Meta, Vec<u8>), ApiError> {
     let bytes = match parts.blocking_recv() {
         Some(Part::Entry(entry)) if entry.name == META && entry.bytes <= META_BYTES_MAX => {
@@ -188,7 +188,7 @@ fn read_meta(parts: &mut mpsc::Receiver<Part>) -> Result<(Meta, Vec<u8>), ApiErr
     Ok((meta, text))
 }
 
-/// Writes all parts, checked by the very check of `snapshot inspect`; nothing is synced.
+/// Writes all parts and validates them as `snapshot inspect` does. Nothing is synced.
 fn write<W: Write>(out: W, mut begun: Begun) -> Result<(W, Written), ApiError> {
     let mut writer = ProvingWriter::new(out).map_err(file_error)?;
     writer.entry(META, begun.meta_bytes.len() as u64).map_err(file_error)?;
@@ -213,7 +213,7 @@ fn save_to_directory(
     let partial = directory.join(format!("{name}{PARTIAL}"));
     let saved = write_file(&partial, begun).and_then(|found| {
         let path = directory.join(name);
-        // Never over something that is there: a link refuses, a rename would not.
+        // Use a hard link, which unlike a rename never overwrites an existing file.
         fs::hard_link(&partial, &path).map_err(io_error("name", &path))?;
         fs::remove_file(&partial).map_err(io_error("remove", &partial))?;
         let synced = File::open(directory).and_then(|directory| directory.sync_all());
@@ -221,7 +221,7 @@ fn save_to_directory(
         Ok(found)
     });
     if saved.is_err() {
-        // The first error is the one to tell.
+        // Report the original error, not a cleanup failure.
         let _ = fs::remove_file(&partial);
     }
     saved
@@ -239,8 +239,8 @@ fn write_file(path: &Path, begun: Begun) -> Result<(u64, [u8; 32]), ApiError> {
     Ok((proof.bytes, synced.finalize()))
 }
 
-/// What a leader that died left behind. One that is no leader any more and still writes finds its
-/// file gone, and fails: there is a new leader, which saves.
+/// Deletes the partial files of a crashed leader. A deposed leader that is still writing then
+/// fails, which is harmless because the new leader saves the snapshot.
 fn remove_leftovers(directory: &Path) -> Result<(), ApiError> {
     for entry in fs::read_dir(directory).map_err(io_error("list", directory))? {
         let entry = entry.map_err(io_error("list", directory))?;
@@ -268,7 +268,7 @@ fn save_to_bucket(
             format!("{name} already exists in {bucket} and was not written by this leader"),
         ));
     }
-    // Nothing has the name before the last byte is there.
+    // The object becomes visible only after its last byte is written.
     let (out, written) = write(bucket.writer(name, bytes_max).map_err(bucket_error)?, begun)?;
     let proof = written.checked().map_err(file_error)?;
     out.finish().map_err(bucket_error)?;

@@ -26,7 +26,7 @@ fn due() -> LogTime {
     LogTime::from_millis(u64::try_from(at.as_millisecond()).unwrap())
 }
 
-/// What a leader sends; without the seal when it was deposed.
+/// Returns the parts that a leader sends. A deposed leader omits the final seal.
 fn parts(is_sealed: bool) -> mpsc::Receiver<Part> {
     let mut state = State::new();
     let command = Command::InitFleet(InitFleet {
@@ -62,7 +62,7 @@ fn parts(is_sealed: bool) -> mpsc::Receiver<Part> {
     receiver
 }
 
-/// Takes everything, says that all is well, and keeps one bit wrong.
+/// An object store that reports success but flips one bit in each uploaded part.
 #[derive(Debug, Default)]
 struct Garbling(InMemory);
 
@@ -146,12 +146,12 @@ fn a_snapshot_is_named_and_read_back_from_a_directory_and_a_bucket() {
         let saved = target.save(due(), 0, parts(true)).unwrap();
         assert_eq!((&*saved.name, saved.index, saved.term), (NAME, 41, 7));
         assert_eq!(target.names().unwrap(), [NAME]);
-        // What is there already is never written over.
+        // An existing snapshot is never overwritten.
         let error = target.save(due(), 0, parts(true)).unwrap_err();
         assert!(error.message().contains(NAME), "{error}");
         assert_eq!(target.names().unwrap(), [NAME]);
         target.remove(NAME).unwrap();
-        // A leader that was deposed before its seal leaves nothing.
+        // A leader that is deposed before sealing leaves no file.
         let error = target.save(due(), 0, parts(false)).unwrap_err();
         assert_eq!(error.code(), Code::Unavailable);
         assert_eq!(target.names().unwrap(), Vec::<String>::new());

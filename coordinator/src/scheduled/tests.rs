@@ -1,4 +1,4 @@
-//! Who has to save snapshots, and who says that nobody does.
+//! Tests for when the scheduler saves snapshots and when it reports a missing schedule.
 
 use std::path::Path;
 
@@ -49,7 +49,7 @@ fn a_fleet_that_had_a_schedule_says_that_it_has_none() {
     let never = config("[snapshots]\nschedule = \"never\"");
     let now = LogTime::from_millis(6);
     let mut state = fleet();
-    // One that never had any owes nobody a word.
+    // A fleet that never had a schedule needs no finding.
     assert!(!is_missed(&without, &state) && !is_owed(&without, &state, now));
     let snapshot = SnapshotRow {
         due: LogTime::from_millis(5),
@@ -61,7 +61,7 @@ fn a_fleet_that_had_a_schedule_says_that_it_has_none() {
     assert!(is_missed(&without, &state) && is_owed(&without, &state, now));
     assert!(!is_missed(&with, &state) && !is_missed(&never, &state));
     assert!(!is_owed(&never, &state, now));
-    // What stands for too old a snapshot is not taken away by whoever saves none.
+    // A leader without a schedule does not clear the stale snapshot finding.
     for kind in [&SNAPSHOT_STALE, &SNAPSHOT_UNSCHEDULED] {
         done(&mut state, Topic::of_fleet(kind).raise("gone").into());
     }

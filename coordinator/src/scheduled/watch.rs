@@ -1,5 +1,5 @@
-//! Looks after the last good snapshot where it was put: others may have removed it, or cut it short. Then the next one is
-//! due at once.
+//! Checks that the last good snapshot still exists with its full size. If it was deleted or
+//! truncated, a new one is due immediately.
 
 use std::sync::Arc;
 
@@ -9,19 +9,20 @@ use super::target::Target;
 use crate::config::SnapshotsConfig;
 use crate::service::Shared;
 
-/// Between two looks.
+/// Interval between checks.
 const EVERY_MS: u64 = 10_000;
 
-/// What the leader remembers from one look to the next.
+/// The leader's state between checks.
 #[derive(Debug, Default)]
 pub(super) struct Watch {
     looked_ms: Option<u64>,
-    /// The one that this node has seen there.
+    /// Name of the snapshot that this node last saw at the destination.
     seen: Option<String>,
 }
 
 impl Watch {
-    /// Whether the last good snapshot is not where it was. Not being able to look says nothing.
+    /// Returns whether the last good snapshot is missing or truncated. Returns `false` if the check
+    /// itself fails.
     pub(super) async fn finds_lost(
         &mut self,
         shared: &Shared,
@@ -42,7 +43,7 @@ impl Watch {
             self.seen = Some(good.name.clone());
             return false;
         }
-        // A directory may be another node's, which led when this one was saved.
+        // A snapshot in a directory may be on the node that was the leader when it was saved.
         let is_lost = is_shared || self.seen.as_ref() == Some(&good.name);
         if is_lost {
             tracing::error!(

@@ -1,4 +1,5 @@
-//! Acts that need a second admin and wait.
+//! The `Acts` gRPC service: pending changes that need a second admin's approval and a delay, backup
+//! holds, and key erasure records.
 
 use coordinator_core::{
     Command, DecideAct, DelayedAct, DelayedRow, Erasure, Hold, HoldPoint, Outcome, RequestAct,
@@ -14,13 +15,13 @@ use super::chosen::{self, Choice};
 use super::pages::{Page, Place, Wanted};
 use super::{Shared, convert};
 
-/// What an agent overwrites is held for a week; its clock may be off.
+/// Maximum duration of a hold set by an agent. An agent holds the backup of data that it overwrites
+/// for a week, and the extra day allows for clock skew.
 const AGENT_HOLD_MS_MAX: u64 = 8 * 24 * 60 * 60 * 1000;
 
 /// The expiry reported for a backup that a finding holds: 9999-01-01.
 const INDEFINITELY: LogTime = LogTime::from_millis(253_370_764_800_000);
 
-/// The `Acts` service.
 pub(crate) struct ActsService(pub(crate) Shared);
 
 impl Shared {
@@ -187,7 +188,8 @@ impl Acts for ActsService {
     ) -> Result<Response<v1::HoldPointResponse>, Status> {
         let work = async {
             let caller = self.0.caller(&request)?;
-            // An agent holds what it is about to overwrite, and nothing for long.
+            // An agent may hold the backup of data that it is about to overwrite, but only for a
+            // limited time.
             let own = caller.restricted_to();
             if own.is_none() {
                 caller.operator("hold a backup", Role::Operator)?;

@@ -1,6 +1,8 @@
-//! Who may upload now: so many streams on this node, so many of one cluster, and no cluster beyond
-//! the bytes it may store. Decided before the first byte is taken. Deliberately not part of the
-//! replicated state: each node protects itself, by its own config.
+//! Admission control for uploads: limits on concurrent streams per node and per cluster, and the
+//! per-cluster storage quota.
+//!
+//! Limits are checked before the first byte is accepted. They are deliberately not part of the
+//! replicated state: each node protects itself according to its own config.
 
 use std::collections::BTreeMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -11,7 +13,7 @@ use proto_types::{BundleId, ByteCount, ClusterId, Code};
 
 use crate::config::Limits;
 
-/// Counts the uploads under way. Clones count together.
+/// Tracks the uploads in progress. Clones share the counters.
 #[derive(Clone)]
 pub(crate) struct Admission {
     limits: Limits,
@@ -21,7 +23,7 @@ pub(crate) struct Admission {
 #[derive(Default)]
 struct Counts {
     streams: usize,
-    /// Clusters that upload at the moment, and no others.
+    /// Contains only the clusters that are currently uploading.
     clusters: BTreeMap<ClusterId, UnderWay>,
 }
 
@@ -31,7 +33,7 @@ struct UnderWay {
     bytes: u64,
 }
 
-/// An upload that was let in. Ends with its drop.
+/// Permit for an admitted upload. Dropping it releases the capacity.
 pub(crate) struct Admitted {
     counts: Arc<Mutex<Counts>>,
     cluster: ClusterId,
@@ -43,7 +45,7 @@ impl Admission {
         Self { limits, counts: Arc::default() }
     }
 
-    /// Lets an upload of so many bytes in, or says which limit it met.
+    /// Admits an upload of `bytes` bytes, or returns an error that names the exceeded limit.
     pub(super) fn admit(
         &self,
         state: &State,
@@ -51,7 +53,8 @@ impl Admission {
         bundle: BundleId,
         bytes: u64,
     ) -> Result<Admitted, ApiError> {
-        // A bundle that points need is counted already: this is a repeat, and adds nothing.
+        // A bundle that a backup references already counts toward the quota, so uploading it again
+        // adds nothing.
         let bytes = if state.bundle(&bundle).is_some() { 0 } else { bytes };
         let mut counts = self.lock();
         let under_way = counts.clusters.get(&cluster).copied().unwrap_or_default();
@@ -78,8 +81,8 @@ impl Admission {
         Ok(Admitted { counts: self.counts.clone(), cluster, bytes })
     }
 
-    /// Refuses a commit that would bring a cluster beyond its limit: its bundles may each have
-    /// been let in alone, or through other nodes.
+    /// Rejects a commit that would exceed the cluster's quota. Its bundles may have been admitted
+    /// one at a time or by other nodes.
     pub(super) fn check_commit(
         &self,
         state: &State,
@@ -102,7 +105,8 @@ impl Admission {
         if more == 0 || stored.saturating_add(under_way).saturating_add(more) <= limit {
             return Ok(());
         }
-        // What is stored stays; what is under way may yet fail.
+        // The error is temporary if uploads are in progress, because they may still fail and free
+        // the quota.
         let (code, under_way) = match under_way {
             0 => (Code::LimitReached, String::new()),
             bytes => {
@@ -140,8 +144,9 @@ impl Drop for Admitted {
     }
 }
 
-/// Bytes of all bundles that the points of a cluster need, one copy. Asked only where there is a
-/// limit: it walks all bundles of the fleet, a millisecond for some ten thousand.
+/// Returns the total size of the bundles that a cluster's backups reference, counting one replica.
+/// Called only if a quota is set, because it scans all bundles in the fleet (about 1 ms per
+/// 10,000).
 fn stored_bytes<'a>(
     bundles: impl Iterator<Item = (&'a BundleId, &'a BundleRow)>,
     cluster: ClusterId,
@@ -158,7 +163,7 @@ fn exhausted(message: String) -> ApiError {
     ApiError::new(Code::ResourceExhausted, message)
 }
 
-/// The counts are whole between any two statements that could panic.
+/// Ignores poisoning, because the counters are consistent at every statement that could panic.
 fn lock(counts: &Mutex<Counts>) -> MutexGuard<'_, Counts> {
     counts.lock().unwrap_or_else(PoisonError::into_inner)
 }
@@ -200,7 +205,7 @@ mod tests {
         let _other = admit(&admission, VILLAGE, 1).unwrap();
         let refused = admit(&admission, VILLAGE, 1).err().unwrap();
         assert!(refused.contains("3 uploads are in progress on this coordinator"), "{refused}");
-        // One that ends makes room for another, of whomever.
+        // A finished upload frees a slot for any cluster.
         drop(first);
         admit(&admission, VILLAGE, 1).unwrap();
         admit(&admission, HARBOUR, 1).unwrap();

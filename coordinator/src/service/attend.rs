@@ -1,5 +1,7 @@
-//! Agents say that they run, and hear whether they may act (`attendance` decides). Of two that run from
-//! copies of one directory people are told, for as long as both are there.
+//! Handler for agent heartbeats (`Attend`).
+//!
+//! The response tells an agent whether it is active or on standby. A finding is open for as long as
+//! two agents run from copies of the same directory.
 
 use std::net::IpAddr;
 use std::time::Duration;
@@ -17,10 +19,10 @@ use super::{Shared, convert, core_request, members, no_cluster};
 use crate::attendance::{copies, rival};
 
 const HOST_CHARS_MAX: usize = 64;
-/// A coordinator that does not say in this time whom it heard is not waited for.
+/// Timeout for fetching the agent heartbeats that another coordinator has received.
 const PEER_DEADLINE: Duration = Duration::from_millis(800);
 
-/// An agent as people find it.
+/// Describes an agent by host, address and start time, so that a user can locate it.
 fn named(process: &AgentProcess, address: &str) -> String {
     let started = i64::try_from(process.started_ms).ok();
     let started = started.and_then(|ms| jiff::Timestamp::from_millisecond(ms).ok());
@@ -38,14 +40,14 @@ fn checked(process: Option<AgentProcess>) -> Result<AgentProcess, ApiError> {
 }
 
 impl Shared {
-    /// Whom any coordinator heard of a cluster.
+    /// Collects the heartbeats that any coordinator has received from a cluster's agents.
     async fn heard_anywhere(&self, cluster: ClusterId) -> Vec<HeardAgent> {
         let nodes = members::known(&self.raft.local());
         let others = nodes.keys().filter(|node| **node != self.config.node_id);
         let asked = others.map(|node| self.heard_at(*node, cluster));
         let mut heard: Vec<HeardAgent> = join_all(asked).await.into_iter().flatten().collect();
         heard.extend(self.attendance.of(cluster, self.env.clock.elapsed_millis()));
-        // Of one that turned to another coordinator, the newest word counts.
+        // If an agent has switched coordinators, keep only its most recent heartbeat.
         heard.sort_by_key(|agent| agent.silent_ms);
         let mut places = std::collections::BTreeSet::new();
         heard.retain(|agent| {
@@ -59,13 +61,14 @@ impl Shared {
         let request = HeardAgentsRequest { cluster_id: convert::bytes_of(cluster.as_bytes()) };
         match tokio::time::timeout(PEER_DEADLINE, peer.heard_agents(request)).await {
             Ok(Ok(answer)) => answer.into_inner().agents,
-            // It is away, or of a program that does not listen to this: then it heard nobody.
+            // A peer that is unreachable, or too old to support this call, is treated as having no
+            // heartbeats.
             Ok(Err(_)) | Err(_) => Vec::new(),
         }
     }
 
-    /// Refuses an agent whose cluster a restored fleet does not know, and tells people: else nobody would miss
-    /// its backups.
+    /// Rejects an agent whose cluster is unknown to a restored fleet, and raises a finding.
+    /// Otherwise its missing backups would go unnoticed.
     async fn require_known(
         &self,
         cluster: ClusterId,
@@ -75,7 +78,7 @@ impl Shared {
         if self.raft.local().state.cluster(&cluster).is_some() {
             return Ok(());
         }
-        // This coordinator may only be behind.
+        // This coordinator may just be lagging, so confirm with a quorum read.
         let state = self.view(false).await?.state;
         let refused = no_cluster(&state);
         if state.cluster(&cluster).is_some() || refused.code() != Code::ClusterNotFound {
@@ -93,7 +96,7 @@ impl Shared {
         Err(refused)
     }
 
-    /// An agent says that it runs; the answer is whether it may act.
+    /// Records an agent's heartbeat and responds with whether the agent may be active.
     pub(super) async fn attend(
         &self,
         cluster: ClusterId,
@@ -137,7 +140,8 @@ impl Shared {
             other.unwrap_or_default(),
             named(&process, &address)
         );
-        // It said something after this one had begun to ask: so both are there, and not one after the other.
+        // The rival sent a heartbeat after this agent started waiting, so the two are running
+        // concurrently and this is not a restart.
         let are_both_there = !rival.has_left && rival.silent_ms < message.waits_ms;
         if are_both_there && !stands && !message.leaves {
             self.tell(finding.raise(&held).into()).await;
@@ -175,7 +179,8 @@ impl Shared {
         }
     }
 
-    /// The next word of either agent tells it again.
+    /// Raises or clears a finding. A failure is only logged, because the next heartbeat from either
+    /// agent retries it.
     async fn tell(&self, finding: Command) {
         if let Err(error) = self.accepted(core_request(None, finding)).await {
             tracing::warn!(%error, "cannot record a finding about an agent");

@@ -1,5 +1,7 @@
-//! The audit log, to be read by people: listed, verified, exported. For operators of every role, so
-//! that who audits need not be able to change anything; never for agents.
+//! The `Audit` gRPC service, which lists, verifies and exports the audit log.
+//!
+//! Users of every role have access, so that an auditor needs no write permissions. Agents never
+//! have access.
 
 use std::collections::BTreeMap;
 
@@ -16,18 +18,17 @@ use tonic::{Request, Response, Status};
 use super::{ReceiverStreamOf, Shared, convert, members};
 use crate::audit::{Hashed, PER_SEGMENT, Problem, hashed, last};
 
-/// Entries of one answer.
+/// Maximum number of entries per page.
 const PAGE_MAX: usize = 1000;
-/// Entries of one answer where nothing is said.
+/// Default number of entries per page.
 const PAGE: usize = 100;
-/// Segments that one page may read in search of entries that match.
+/// Maximum number of segments scanned for matching entries per page.
 const SEGMENTS_PER_PAGE: usize = 32;
-/// Entries in one message of an export: some 100 KiB.
+/// Number of entries per export message, about 100 KiB.
 const ENTRIES_PER_MESSAGE: usize = 256;
-/// Messages of an export on their way.
+/// Maximum number of buffered export messages.
 const MESSAGES_IN_FLIGHT: usize = 4;
 
-/// The `Audit` service.
 pub(crate) struct AuditService(pub(crate) Shared);
 
 type Names = BTreeMap<ClusterId, String>;
@@ -77,7 +78,7 @@ fn message_of((entry, hash): &Hashed, names: &Names) -> v1::AuditEntry {
     }
 }
 
-/// What of an entry was asked for.
+/// Filter criteria for audit entries.
 struct Filter {
     since_ms: u64,
     until_ms: u64,
@@ -93,7 +94,7 @@ impl Filter {
             "" => None,
             wanted => {
                 let named = names.iter().find(|(_, name)| *name == wanted).map(|(id, _)| *id);
-                // By its id also of a cluster that is gone.
+                // A cluster ID also works for a deleted cluster.
                 let cluster = named.or_else(|| wanted.parse().ok());
                 Some(cluster.ok_or_else(|| {
                     let what = format!(
@@ -140,7 +141,8 @@ impl Filter {
 fn problem(problem: &Problem) -> v1::AuditProblem {
     v1::AuditProblem {
         segment: problem.segment,
-        // From there back nothing is vouched for: what would, is in the file that is not whole.
+        // No earlier entry can be verified either, because the hash chain passes through the
+        // damaged segment.
         first: 1,
         last: last(problem.segment),
         what: problem.to_string(),
@@ -178,7 +180,7 @@ impl Shared {
             let mut entries = Vec::new();
             let mut is_over = false;
             let found = book.backwards(&log, before, SEGMENTS_PER_PAGE, |hashed| {
-                // Log time never goes back.
+                // Log time is monotonic, so no earlier entry can match.
                 is_over = hashed.0.time.as_millis() < filter.since_ms;
                 if filter.matches(&hashed.0, &names) {
                     entries.push(message_of(&hashed, &names));
@@ -192,10 +194,10 @@ impl Shared {
             searched.map_err(|error| ApiError::new(Code::Internal, error.to_string()))?;
         let next_before = match found {
             Ok(_) if is_over => 0,
-            // The first entry was told: before it there is none.
+            // The first entry of the log has been reached.
             Ok(next) if next <= 1 => 0,
             Ok(next) => next,
-            // What was found is told; whoever goes on from there hears why it ends.
+            // Return the entries found so far. The request for the next page reports the error.
             Err(problem) if !entries.is_empty() => {
                 self.book.doubt();
                 last(problem.segment) + 1
@@ -210,7 +212,7 @@ impl Shared {
         })
     }
 
-    /// This node's part of a verification.
+    /// Verifies this node's copy of the audit log.
     pub(super) async fn check_audit_here(
         &self,
         index: LogIndex,
@@ -255,7 +257,7 @@ impl Shared {
             let Some(mut peer) = self.peers.for_bundles(node) else { return away };
             let request =
                 v1::CheckAuditRequest { log_index: view.applied.get(), number: head.number };
-            // As long as it takes: who asked gives it up, and the call with it.
+            // There is no timeout. The call is cancelled when the client disconnects.
             match peer.check_audit(request).await {
                 Ok(answer) => answer.into_inner(),
                 Err(_) => away,
@@ -278,7 +280,7 @@ impl Shared {
             "export-audit",
             Box::pin(async move {
                 if let Err(error) = shared.send_audit(&view.state, &sender).await {
-                    // Who does not read any more needs no reason.
+                    // Sending fails only if the client has stopped reading.
                     let _ = sender.send(Err(error.into())).await;
                 }
             }),
@@ -326,7 +328,7 @@ impl Shared {
         send_all(hashed(base, &tail)).await
     }
 
-    /// A closed segment as it lies here; whoever asks knows whether it is what it was.
+    /// Returns a closed segment as stored on this node. The caller verifies its integrity.
     pub(super) async fn audit_segment(
         &self,
         segment: u64,

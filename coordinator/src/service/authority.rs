@@ -1,4 +1,4 @@
-//! The fleet's certificate authority as parties ask for it, and another one that follows it.
+//! Handlers for retrieving and rotating the fleet's certificate authority (CA).
 
 use coordinator_core::{Command, KeysCommand, Outcome, PartyId, SucceedAuthority};
 use proto::identity::Role;
@@ -48,7 +48,7 @@ impl Shared {
         })
     }
 
-    /// Who would be let in no more if the authority before the newest one ended now.
+    /// Returns the principals that would lose access if the previous CA were retired now.
     fn left(&self) -> Vec<v1::PartyCertificate> {
         let view = self.raft.local();
         let state = &view.state;
@@ -78,8 +78,8 @@ impl Shared {
         coordinators.chain(state.left_behind(state.log_time())).map(named).collect()
     }
 
-    /// Brings the new authority to a majority of the coordinators, and then lets it count: so none is
-    /// lost with the node that was asked.
+    /// Distributes the new CA to a quorum of coordinators before activating it, so that it survives
+    /// the loss of this node.
     pub(super) async fn succeed_authority(
         &self,
         message: v1::SucceedAuthorityRequest,
@@ -150,7 +150,7 @@ impl Shared {
         }
     }
 
-    /// For a coordinator that lacks it: what counts here, or is about to.
+    /// Returns the current or next CA with the given number, for a coordinator that lacks it.
     pub(super) fn give_authority(
         &self,
         number: u32,

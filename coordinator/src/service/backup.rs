@@ -1,4 +1,5 @@
-//! What agents do: become the active one, upload, commit.
+//! The `Backup` gRPC service, which agents use to open a session, upload bundles, commit backups
+//! and report findings.
 
 use std::collections::BTreeMap;
 
@@ -22,13 +23,12 @@ use crate::keeper::Upload;
 use crate::raft::Published;
 use crate::telemetry;
 
-/// Findings that one report may raise and clear together: each is a log entry.
+/// Maximum number of findings that one report may raise and clear in total. Each is a log entry.
 const FINDINGS_PER_REPORT_MAX: usize = 64;
 
-/// The `Backup` service.
 pub(crate) struct BackupService(pub(crate) Shared);
 
-/// An upload lease of this cluster, live in this node's state.
+/// Returns the cluster's upload lease if it is live in this node's local state.
 pub(super) fn live_lease(
     shared: &Shared,
     cluster: ClusterId,
@@ -37,14 +37,15 @@ pub(super) fn live_lease(
     let state = shared.raft.local().state;
     match state.upload(&lease) {
         Some(row) if row.cluster == cluster => Ok(row.clone()),
-        // Another cluster's lease is as good as none: its existence is not told.
+        // Treat another cluster's lease as missing, so that its existence is not revealed.
         Some(_) | None => Err(lease_gone(lease)),
     }
 }
 
-/// The same of a lease that may have been opened through another node a moment ago. A lease that
-/// this node knows is not asked for: what it says never changes, and whether it still lives when
-/// it matters is for `apply` and the gate of the bundles to say.
+/// Returns the cluster's upload lease, which may have just been opened through another node.
+///
+/// A lease that is known locally needs no quorum read. Its contents never change, and `apply` and
+/// the bundle gate check that it is still live when that matters.
 async fn known_lease(
     shared: &Shared,
     cluster: ClusterId,
@@ -67,8 +68,8 @@ pub(crate) fn lease_gone(lease: LeaseId) -> ApiError {
     )
 }
 
-/// Fills in what the state must know of each new bundle: from this node's own verified copy, never
-/// from the agent's words.
+/// Builds the state's metadata for each new bundle. It comes from this node's verified copy and
+/// never from the agent's claims.
 pub(super) async fn describe(
     shared: &Shared,
     lease: LeaseId,
@@ -83,7 +84,8 @@ pub(super) async fn describe(
         }
     }
     if !in_bucket.is_empty() {
-        // This node sees what it wrote; a point needs that the others do, too (invariant B1).
+        // This node can see the objects that it wrote, but the other nodes must see them too before
+        // a backup is committed (invariant B1).
         keeper.confirm_bucket().await?;
     }
     let on_disks: Vec<BundleId> =
@@ -117,7 +119,8 @@ pub(super) async fn describe(
     Ok(added)
 }
 
-/// Where agents find the fleet when all of their config have gone.
+/// Returns the coordinators' current addresses, so that agents can find the fleet after all
+/// addresses in their config have become obsolete.
 fn coordinators(view: &Published) -> Vec<String> {
     view.members.values().map(|member| member.address.clone()).collect()
 }
@@ -133,7 +136,8 @@ impl BackupService {
             .as_ref()
             .try_into()
             .map_err(|_| convert::invalid("instance_id: expected 16 bytes"))?;
-        // An agent that waits asks again and again: that is no entry of the log each time.
+        // An agent that is waiting for its cluster retries repeatedly. Reject it here to avoid a
+        // log entry per attempt.
         if self.0.raft.local().state.cluster(&cluster).is_none() {
             let state = self.0.view(false).await?.state;
             state.cluster(&cluster).ok_or_else(|| super::no_cluster(&state))?;
@@ -244,9 +248,10 @@ impl BackupService {
         };
         self.0.check_size(upload.bytes)?;
         self.0.raft.applied(upload.lease_index).await?;
-        // Ours and not the agent's word: the peers wait for this index before they acknowledge.
+        // Use the index from the state, not the agent's, because peers wait for this index before
+        // they acknowledge.
         upload.lease_index = live_lease(&self.0, cluster, upload.lease)?.index;
-        // Before the first byte is taken.
+        // Check the limits before accepting any data.
         let state = self.0.raft.local().state;
         let _admitted = self.0.uploads.admit(&state, cluster, upload.bundle, upload.bytes)?;
         let pieces = futures::stream::unfold(stream, |mut stream| async move {
@@ -266,7 +271,7 @@ impl BackupService {
         });
         let holders = self.0.keeper.upload(upload, Box::pin(pieces)).await?;
         Ok(v1::UploadBundleResponse {
-            // None of the nodes: the bucket has it.
+            // No node holds a bundle that is stored in the bucket.
             in_bucket: holders.is_empty(),
             holders: holders.into_iter().map(NodeId::get).collect(),
         })
@@ -281,7 +286,7 @@ impl BackupService {
         describe(&self.0, lease, index, ids).await
     }
 
-    /// The same of bundles that come with the commit.
+    /// Validates the bundles that are inlined in the commit and builds their metadata.
     async fn carried(&self, changed: &v1::ChangedPoint) -> Result<Vec<AddedBundle>, ApiError> {
         let bytes: u64 = changed.carried.iter().map(|file| file.len() as u64).sum();
         if bytes > CARRIED_BYTES_MAX {
@@ -357,7 +362,8 @@ impl BackupService {
                 let lease = lease.ok_or_else(|| convert::invalid("lease_id: missing"))?;
                 let row = match known_lease(&self.0, cluster, lease).await {
                     Ok(row) => row,
-                    // A repeat of a commit that went through finds its lease ended; apply knows.
+                    // A retry of a successful commit finds its lease ended. `apply` recognizes the
+                    // retry.
                     Err(error) if error.code() == Code::LeaseGone => return self.repeated(changed),
                     Err(error) => return Err(error),
                 };
@@ -378,7 +384,8 @@ impl BackupService {
                     .collect::<Result<Vec<_>, _>>()?;
                 let added = match self.describe(lease, row.index, &ids).await {
                     Ok(added) => added,
-                    // Ended meanwhile, by a newer agent perhaps: apply knows why.
+                    // The lease ended in the meantime, perhaps because of a newer agent. `apply`
+                    // reports the reason.
                     Err(_) if self.is_over(cluster, lease).await => return self.repeated(changed),
                     Err(error) => return Err(error),
                 };
@@ -389,18 +396,19 @@ impl BackupService {
         }
     }
 
-    /// Whether the fleet knows this lease to be over, where it can be asked.
+    /// Returns `true` if a quorum read confirms that the lease has ended.
     async fn is_over(&self, cluster: ClusterId, lease: LeaseId) -> bool {
         self.0.view(false).await.is_ok() && live_lease(&self.0, cluster, lease).is_err()
     }
 
-    /// A commit whose lease is gone: the state answers a repeat, and refuses all else.
+    /// Builds the content of a commit whose lease is gone. The state machine accepts it only as a
+    /// retry of an earlier commit.
     fn repeated(&self, changed: v1::ChangedPoint) -> Result<Content, ApiError> {
         Self::changed(changed, Vec::new())
     }
 
     fn changed(changed: v1::ChangedPoint, added: Vec<AddedBundle>) -> Result<Content, ApiError> {
-        // An id that is not given is zero: apply refuses it and says which bundle is lacking.
+        // A missing ID becomes zero, so that `apply` rejects it and names the missing bundle.
         let optional = |bytes: &[u8], field: &str| {
             if bytes.is_empty() { Ok(BundleId::ZERO) } else { convert::bundle_id(bytes, field) }
         };
@@ -442,7 +450,7 @@ impl BackupService {
             items: message.items,
             logical_bytes: message.logical_bytes,
         }));
-        // What is lost there is known as lost before anything is built on it (invariant B1).
+        // Detect objects lost from the bucket before a new backup depends on them (invariant B1).
         let look = self.0.keeper.look_into_bucket().await;
         let written = self.0.write(message.write_id.as_ref(), command).await;
         let outcome = written.map_err(|error| self.or_head_is_lost(cluster, error))?;
@@ -474,8 +482,8 @@ impl BackupService {
         })
     }
 
-    /// Where a commit was refused for want of bundles that are nowhere any more, waiting is in vain: the agent is to ask
-    /// where the fleet stands, and makes a point of its own bundles.
+    /// Converts `BundleNotDurable` to `StaleHead` if the newest backup has lost bundles. Waiting
+    /// would not help, so the agent must reload its head and create a full backup.
     fn or_head_is_lost(&self, cluster: ClusterId, error: ApiError) -> ApiError {
         let state = self.0.raft.local().state;
         let head = state.cluster(&cluster).map(|row| row.head.sequence);
@@ -501,7 +509,7 @@ impl BackupService {
     ) -> Result<v1::EndUploadResponse, ApiError> {
         let lease = convert::lease_id(&message.lease_id, "lease_id")?;
         self.0.view(false).await?;
-        // Gone already: nothing to end.
+        // There is nothing to do if the lease has already ended.
         if live_lease(&self.0, cluster, lease).is_ok() {
             let reason = if message.failed { UploadEnd::Failed } else { UploadEnd::Abandoned };
             let command = Command::EndUpload(EndUpload { lease, reason });
@@ -562,8 +570,8 @@ impl BackupService {
         }
         let clear =
             message.clear.iter().map(|f| Command::ClearFinding(ClearFinding { key: key(f) }));
-        // Raising and clearing twice is the same as once: no session is needed. Many go to the disks
-        // together.
+        // Raising and clearing are idempotent, so no session is needed. Proposing them concurrently
+        // lets them be written to disk in one batch.
         let write = |command| self.0.accepted(core_request(None, command));
         try_join_all(raise.into_iter().map(write)).await?;
         try_join_all(clear.map(write)).await?;

@@ -1,4 +1,5 @@
-//! Where the fleet keeps its bundles: what admins say, and how far the move is.
+//! Handlers that set the bundle storage location (disks or bucket) and report the migration
+//! progress.
 
 use coordinator_core::{BundleHome, Command, Outcome, SetBundleHome, SnapshotRow, State};
 use proto::{ApiError, v1};
@@ -20,8 +21,8 @@ impl Shared {
             }
         };
         self.view(false).await?;
-        // Also where they go there already: a bucket that lost its mark is used again only when an
-        // admin says so.
+        // This runs even if the bucket is already the location, because a bucket that has lost its
+        // marker is reused only at an admin's request.
         if to == BundleHome::Bucket {
             if self.config.is_trial {
                 let why = "this is a trial fleet, and its bucket belongs to the live fleet; once the live \
@@ -42,8 +43,8 @@ impl Shared {
         Ok(v1::SetBundleHomeResponse { status: Some(status) })
     }
 
-    /// Every coordinator that answers must have this node's bucket: one that has none could neither
-    /// take bundles nor give them.
+    /// Checks that every reachable coordinator is configured with this node's bucket. A coordinator
+    /// without it could neither store nor serve bundles.
     async fn require_bucket_everywhere(&self) -> Result<(), ApiError> {
         let refused = |text: String| ApiError::new(Code::InvalidConfig, text);
         let ours = self.keeper.bucket_url().ok_or_else(|| {
@@ -122,7 +123,7 @@ impl Shared {
     }
 }
 
-/// How a scheduled snapshot ended.
+/// Converts the result of a scheduled snapshot to its API message.
 pub(super) fn scheduled_snapshot(row: &SnapshotRow) -> v1::ScheduledSnapshot {
     v1::ScheduledSnapshot {
         due_ms: row.due.as_millis(),

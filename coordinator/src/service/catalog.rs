@@ -1,4 +1,5 @@
-//! Reading recovery points and their sealed bytes.
+//! The `Catalog` gRPC service, which lists backups, manages read leases and streams encrypted
+//! bundles.
 
 use coordinator_core::{
     Command, EndReadLease, OpenReadLease, Outcome, PointRow, RenewLease, State,
@@ -13,7 +14,6 @@ use super::{ReceiverStreamOf, Shared, convert};
 use crate::auth::Caller;
 use crate::raft::Published;
 
-/// The `Catalog` service.
 pub(crate) struct CatalogService(pub(crate) Shared);
 
 fn no_point(cluster: &str, what: &str) -> ApiError {
@@ -27,7 +27,7 @@ fn no_point(cluster: &str, what: &str) -> ApiError {
 }
 
 fn page_size(asked: u64) -> usize {
-    /// A point without its bundles is some 400 bytes.
+    /// Maximum page size. A backup without its bundle list takes about 400 bytes.
     const MOST: usize = 1000;
     match usize::try_from(asked) {
         Ok(0) | Err(_) => MOST,
@@ -35,7 +35,8 @@ fn page_size(asked: u64) -> usize {
     }
 }
 
-/// A page's token is the place of the last point before it.
+/// Parses a page token, which holds the generation and log index of the last backup on the previous
+/// page.
 fn page_token(token: &str) -> Result<Option<(u32, LogIndex)>, ApiError> {
     if token.is_empty() {
         return Ok(None);
@@ -110,7 +111,7 @@ impl CatalogService {
             rows.extend(wanted.map(|row| (row, cluster)));
         }
         let total_size = Some(rows.len() as u64);
-        // The order of commits, over restores of the fleet as well.
+        // Sort in commit order, which also holds across restores of the fleet.
         let order = |one: (u32, LogIndex), other: (u32, LogIndex)| match message.oldest_first {
             true => one.cmp(&other),
             false => other.cmp(&one),
@@ -220,7 +221,7 @@ impl CatalogService {
         message: v1::EndReadLeaseRequest,
     ) -> Result<v1::EndReadLeaseResponse, ApiError> {
         let lease = convert::lease_id(&message.lease_id, "lease_id")?;
-        // An ended lease is gone from the state; ending it again is no harm.
+        // An ended lease is no longer in the state, so ending it again is a no-op.
         if let Some(row) = self.0.view(false).await?.state.read(&lease) {
             caller.reader_of(row.cluster)?;
             let command = Command::EndReadLease(EndReadLease { lease });
@@ -297,7 +298,7 @@ impl Catalog for CatalogService {
             let caller = self.0.caller(&request)?;
             let message = request.into_inner();
             let id = convert::bundle_id(&message.bundle_id, "bundle_id")?;
-            // Linearizable, so that a bundle committed a moment ago elsewhere is known here.
+            // Use a linearizable read to see a bundle that was just committed through another node.
             let view = self.0.view(false).await?;
             let Some(row) = view.state.bundle(&id) else {
                 return Err(ApiError::new(

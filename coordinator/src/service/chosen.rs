@@ -1,4 +1,4 @@
-//! Which clusters and coordinators a request means: by name, by id, by labels.
+//! Resolves the clusters and coordinators that a request selects by name, ID or label selector.
 
 use coordinator_core::{Cluster, Labels, State};
 use proto::{ApiError, v1};
@@ -6,7 +6,7 @@ use proto_types::{ClusterId, Code, NodeId};
 
 use super::{Shared, convert, members};
 
-/// The cluster of this name, or of this id in hexadecimal digits.
+/// Looks up a cluster by name or hexadecimal ID.
 pub(super) fn cluster<'a>(state: &'a State, text: &str) -> Result<&'a Cluster, ApiError> {
     let by_id = text.parse::<ClusterId>().ok().and_then(|id| state.cluster(&id));
     match (state.cluster_named(text), by_id) {
@@ -24,7 +24,7 @@ pub(super) fn cluster<'a>(state: &'a State, text: &str) -> Result<&'a Cluster, A
     }
 }
 
-/// The clusters that a list or a watch is about.
+/// Selects the clusters that a list or watch request covers.
 #[derive(Debug, Clone)]
 pub(super) struct Choice {
     one: Option<ClusterId>,
@@ -32,7 +32,7 @@ pub(super) struct Choice {
 }
 
 impl Choice {
-    /// `named` is a name or an id, or empty.
+    /// Creates a filter. `named` is a cluster name, a cluster ID, or empty for any cluster.
     pub(super) fn of(
         state: &State,
         named: &str,
@@ -46,7 +46,8 @@ impl Choice {
         one: Option<ClusterId>,
         selector: &[v1::LabelTerm],
     ) -> Result<Self, ApiError> {
-        /// Twice the labels of a cluster: each is held against every row.
+        /// Maximum number of selector terms: twice the limit on a cluster's labels. Every term is
+        /// evaluated for every row.
         const TERMS_MAX: usize = 64;
         if selector.iter().any(|term| term.key.is_empty()) {
             return Err(convert::invalid("selector: a term has no key"));
@@ -61,7 +62,8 @@ impl Choice {
         Ok(Self { one, selector })
     }
 
-    /// Whether nothing is left out: what is of no cluster belongs to it then, too.
+    /// Returns `true` if the filter excludes nothing. Rows that belong to no cluster then match
+    /// too.
     pub(super) const fn is_all(&self) -> bool {
         self.one.is_none() && self.selector.is_empty()
     }
@@ -77,14 +79,15 @@ impl Choice {
         })
     }
 
-    /// Those that it takes, by id.
+    /// Returns the matching clusters, ordered by ID.
     pub(super) fn clusters<'a>(&'a self, state: &'a State) -> impl Iterator<Item = &'a Cluster> {
         state.clusters().filter(|cluster| self.takes(cluster))
     }
 }
 
 impl Shared {
-    /// The coordinator that a request names in one of two fields; 0 where it names none.
+    /// Resolves the coordinator that a request specifies by ID or name. Returns ID 0 if neither is
+    /// set.
     pub(super) async fn node(&self, id: u64, name: &str) -> Result<NodeId, ApiError> {
         if name.is_empty() {
             return Ok(NodeId::new(id));

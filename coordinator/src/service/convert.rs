@@ -1,4 +1,5 @@
-//! Between the state's rows and the protocol's messages. Nothing is decided here.
+//! Conversions between state machine rows and protobuf messages. This module contains no business
+//! logic.
 
 use bytes::Bytes;
 use coordinator_core::{
@@ -34,7 +35,7 @@ pub(super) fn bytes_of(bytes: &[u8]) -> Bytes {
     Bytes::copy_from_slice(bytes)
 }
 
-/// The session of a write.
+/// Parses a write ID into its session ID and sequence number.
 pub(super) fn write_id(id: &v1::WriteId) -> Result<(SessionId, u64), ApiError> {
     let session = SessionId::from_slice(&id.session_id)
         .map_err(|_| invalid("write_id.session_id: expected 16 bytes"))?;
@@ -66,7 +67,7 @@ pub(super) fn cluster_as(row: &Cluster, revoked: bool) -> v1::Cluster {
     }
 }
 
-/// Whether nothing counts that the cluster's agents have.
+/// Returns `true` if all certificates of the cluster's agents are revoked.
 pub(super) fn is_revoked(state: &State, row: &Cluster) -> bool {
     state.party(&PartyId::Agent(row.id)).is_some_and(PartyRow::is_revoked)
 }
@@ -90,7 +91,7 @@ pub(super) fn proof_row(message: v1::SourceProof) -> Result<Proof, ApiError> {
     Ok(Proof { source: message.source, state })
 }
 
-/// A point without its bundles.
+/// Converts a backup to its message, without the bundle list.
 pub(super) fn point(state: &State, row: &PointRow, cluster: &Cluster) -> v1::Point {
     v1::Point {
         cluster_id: bytes_of(row.cluster.as_bytes()),
@@ -118,12 +119,13 @@ pub(super) fn point(state: &State, row: &PointRow, cluster: &Cluster) -> v1::Poi
     }
 }
 
-/// What a point has in the bucket, by the log.
+/// Returns the backup's bundles that the log records as stored in the bucket.
 fn in_bucket<'a>(state: &'a State, row: &'a PointRow) -> impl Iterator<Item = &'a BundleId> {
     row.needs.iter().filter(|id| state.bundle(id).is_some_and(|bundle| bundle.object.is_some()))
 }
 
-/// A point, with when its bundles were seen in the bucket: the log only knows that they went there.
+/// Adds the time at which the backup's bundles were last seen in the bucket. The log records only
+/// that they were uploaded.
 pub(crate) fn point_seen(
     state: &State,
     row: &PointRow,
@@ -136,7 +138,7 @@ pub(crate) fn point_seen(
     message
 }
 
-/// A point with all bundles that it needs and who holds them.
+/// Converts a backup to its message, including its bundles and the nodes that hold them.
 pub(crate) fn point_with_bundles(state: &State, row: &PointRow, cluster: &Cluster) -> v1::Point {
     let mut message = point(state, row, cluster);
     message.bundles = row
@@ -182,7 +184,7 @@ pub(super) fn numbers(sequences: &[Sequence]) -> Vec<u64> {
     sequences.iter().map(|sequence| sequence.get()).collect()
 }
 
-/// `cluster`: the one that it is of.
+/// Converts a finding to its message. `cluster` is the cluster that the finding refers to, if any.
 pub(super) fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>) -> v1::Finding {
     let (cluster_id, node_id, cluster_name) = match key.scope {
         Scope::Fleet => (Bytes::new(), 0, String::new()),
@@ -206,7 +208,7 @@ pub(super) fn finding(key: &FindingKey, row: &Finding, cluster: Option<&Cluster>
     }
 }
 
-/// The scope that a message's ids name.
+/// Parses a finding's scope from a message's cluster and node IDs.
 pub(super) fn scope(cluster: &[u8], node: u64) -> Result<Scope, ApiError> {
     match (cluster.is_empty(), node) {
         (true, 0) => Ok(Scope::Fleet),
@@ -226,7 +228,8 @@ pub(super) fn purpose(value: v1::ReadPurpose) -> Result<ReadPurpose, ApiError> {
     }
 }
 
-/// A piece of a bundle, as long as the protocol allows: queues count pieces.
+/// Checks a bundle chunk against the protocol's size limit. Queues are bounded by the number of
+/// chunks, so each chunk must be bounded too.
 pub(super) fn piece(data: Bytes) -> Result<Bytes, ApiError> {
     const PIECE_BYTES_MAX: usize = 1 << 20;
     if data.len() <= PIECE_BYTES_MAX {

@@ -1,6 +1,8 @@
-//! Lets an agent or an operator in that has nothing but a token. As with coordinators that join,
-//! whoever can connect may ask: nothing is written for a token that the state does not know or that
-//! is over, few are heard at one time, and all that is refused is refused alike.
+//! Enrolls an agent or user that presents only an enrollment token.
+//!
+//! Like a coordinator's join request, this call needs no client certificate. Therefore an unknown
+//! or expired token causes no write, few requests are handled concurrently, and all rejected tokens
+//! get the same error.
 
 use coordinator_core::{
     Actor, Command, EnrolGrant, Enrolment, OperatorRole, Outcome, PartyId, RedeemEnrolToken,
@@ -23,8 +25,9 @@ fn refused() -> ApiError {
     ApiError::new(refusal.code(), refusal.to_string())
 }
 
-/// Whether a token of this hash can come to anything: it is open, or was used by this key. Compared
-/// with each in constant time: how long an answer takes says nothing of how near a guess was.
+/// Returns `true` if the token with this hash is still open or was already redeemed with this key.
+/// Hashes are compared in constant time, so the response time does not reveal how close a guess
+/// was.
 fn is_good(state: &State, hash: &[u8; 32], key: &[u8; 32], now: LogTime) -> bool {
     let mut open = false;
     for (candidate, token) in state.enrol_tokens() {
@@ -35,8 +38,8 @@ fn is_good(state: &State, hash: &[u8; 32], key: &[u8; 32], now: LogTime) -> bool
     open || state.enrolment(hash, key, now).is_some_and(|found| found != Enrolment::Refused)
 }
 
-/// Whoever holds a token, as the audit log names it; all unknown ones are one party, so that
-/// guessing cannot fill it.
+/// Returns the audit log identity of a token's holder. All unknown tokens share one identity, so
+/// that guessing cannot flood the log.
 fn holder(shared: &Shared, state: &State, hash: &[u8; 32]) -> Sender {
     let mut first = [0; 8];
     let is_known = state.enrol_token(hash).is_some()
@@ -47,7 +50,7 @@ fn holder(shared: &Shared, state: &State, hash: &[u8; 32]) -> Sender {
     Sender { actor: Actor::Token(first), certificate: None, via: shared.config.node_id }
 }
 
-/// Who is to be certified.
+/// The principal for which a certificate will be issued.
 struct Certify {
     party: Party,
     name: String,
@@ -90,7 +93,7 @@ impl JoinService {
         }
         check_root(authority, &view.state)?;
         let begins = shared.raft.certifying_time().await;
-        // Who waits asks again and again: that writes nothing.
+        // An agent that awaits approval polls repeatedly. Polling must not write to the log.
         let found = match view.state.enrolment(&hash, &key, now) {
             Some(found) => found,
             None => {
@@ -132,8 +135,8 @@ impl JoinService {
                 .map_err(|_| convert::invalid("signing_key: expected 32 bytes"))?
         };
         let grant = &state.enrol_token(&token).ok_or_else(refused)?.grant;
-        // An operator's token must not be used by an agent, nor the other way round: what it would
-        // become is not what the sender thinks it is.
+        // An agent must not redeem a user's token or vice versa, because it would get a different
+        // identity than it expects.
         let is_operator = matches!(grant, EnrolGrant::Operator { .. });
         if is_operator != (signing_key == SigningPublicKey::ZERO) {
             return Err(convert::invalid(
@@ -141,7 +144,8 @@ impl JoinService {
                  was printed with the token",
             ));
         }
-        // Tokens are mixed up: whoever says a name means that cluster and no other.
+        // Guard against mixed-up tokens: a request that names a cluster must not enroll as another
+        // one.
         if let EnrolGrant::Cluster { name, .. } = grant
             && !message.name.is_empty()
             && message.name != *name
@@ -206,7 +210,8 @@ impl JoinService {
             Party::Coordinator(_) => return Err(super::vanished("token")),
         };
         let view = shared.raft.local();
-        // The one of now: the configuration has the one that the fleet was founded with.
+        // Use the current recovery key. The config has only the key from when the fleet was
+        // initialized.
         let recovery = view.state.fleet().ok_or_else(|| super::vanished("fleet"))?.recovery;
         let all = members::known(&view).into_iter().map(|(id, member)| v1::JoinMember {
             node_id: id.get(),

@@ -1,4 +1,5 @@
-//! The list of who is enrolled, which tokens are open and who waits: three kinds of rows, in one run of pages.
+//! Lists enrolled principals, open tokens and agents that await approval as a single paginated
+//! sequence.
 
 use coordinator_core::{EnrolGrant, PartyId, State};
 use prost::Message;
@@ -33,7 +34,8 @@ impl Row {
     }
 }
 
-/// Coordinators, agents, operators: each as the state orders them.
+/// Returns a principal's sort key: coordinators, then agents, then users, each in the state's
+/// order.
 pub(super) fn place(party: &v1::PartyCertificate) -> Place {
     match &*party.kind {
         "coordinator" => Place::default().number(0).number(party.node_id),

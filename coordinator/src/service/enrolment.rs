@@ -1,4 +1,5 @@
-//! Tokens, approvals, revocations and renewals.
+//! The `Enrolment` gRPC service: enrollment tokens, agent approval, certificate revocation and
+//! renewal, and CA rotation.
 
 use coordinator_core::{
     Command, CreateEnrolToken, DecideEnrolment, EnrolGrant, OperatorRole, Outcome, PartyId,
@@ -15,7 +16,6 @@ use super::{Shared, chosen, convert};
 use crate::auth::Caller;
 use crate::authority::Authority;
 
-/// The `Enrolment` service.
 pub(crate) struct EnrolmentService(pub(crate) Shared);
 
 fn role_of(word: &str) -> Result<OperatorRole, ApiError> {
@@ -45,7 +45,7 @@ fn grant_of(message: &v1::CreateEnrolTokenRequest, id: ClusterId) -> Result<Enro
 }
 
 impl Shared {
-    /// The authority that this coordinator certifies with.
+    /// Returns the CA with which this coordinator issues certificates.
     pub(super) fn certifies(&self) -> Result<&Authority, ApiError> {
         self.authority.as_deref().ok_or_else(|| {
             ApiError::new(
@@ -114,7 +114,7 @@ impl Shared {
         let party = caller.party();
         let life_ms = self.config.certificates.life_ms(party);
         let ends = now.plus_millis(life_ms).min(authority.intermediate().ends());
-        // Before anything is logged for it.
+        // Validate the certificate request before writing anything to the log.
         proto::authority::requested_key(&message.request)?;
         let (id, generation) = (caller.party_id(), caller.generation());
         let command = Command::RecordCertificate(RecordCertificate { party: id, generation, ends });
@@ -140,7 +140,8 @@ impl Shared {
     }
 }
 
-/// The agent that waits under this name or id. Names are what agents say of themselves: several may say the same.
+/// Finds the agent that awaits approval under this name or ID. Agents choose their own names, so a
+/// name can be ambiguous.
 fn waiting(state: &State, named: &str) -> Result<ClusterId, ApiError> {
     let is_meant = |id: &ClusterId, name: &str| name == named || named.parse().ok() == Some(*id);
     let meant = state.waiting().filter(|(id, row)| is_meant(id, &row.name));

@@ -1,4 +1,5 @@
-//! What operators ask of the fleet: status, clusters, findings, scrub.
+//! The `Fleet` gRPC service for users: status, clusters, findings, membership, snapshots and
+//! scrubbing.
 
 use std::time::Duration;
 
@@ -15,10 +16,10 @@ use tonic::{Request, Response, Status};
 use super::{ReceiverStreamOf, Shared};
 use super::{bundles, chosen, convert, lists, members};
 
-/// What the bucket holds need not be newer for a status, which some ask for each second.
+/// Maximum age of the bucket listing used for a status response. Some clients poll the status every
+/// second.
 const STATUS_AGE: Duration = Duration::from_secs(30);
 
-/// The `Fleet` service.
 pub(crate) struct FleetService(pub(crate) Shared);
 
 impl FleetService {
@@ -335,8 +336,8 @@ impl Fleet for FleetService {
     ) -> Result<Response<v1::ConfirmTimeResponse>, Status> {
         let work = async {
             self.0.caller(&request)?.operator("confirm the time", Role::Admin)?;
-            // In no session: while time is frozen none ends, and there may be no room for another. Done twice it
-            // does the same as once.
+            // Use no session: sessions do not expire while log time is frozen, so the session table
+            // may be full. The command is idempotent.
             let command = core_request(None, Command::ConfirmTime(ConfirmTime));
             match self.0.accepted(command).await? {
                 Outcome::TimeConfirmed { was_frozen, time } => {
@@ -366,7 +367,8 @@ impl Fleet for FleetService {
     }
 }
 
-/// A request on behalf of the coordinators themselves or of a session.
+/// Builds a state machine request for a client session or, without one, for the coordinators
+/// themselves.
 pub(crate) const fn core_request(
     session: Option<(proto_types::SessionId, u64)>,
     command: Command,

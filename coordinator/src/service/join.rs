@@ -1,5 +1,7 @@
-//! Lets a coordinator join that has nothing but a one-time token. Whoever can connect may ask, so
-//! nothing is written for a token that the state does not know, and few are heard at one time.
+//! The `Join` gRPC service, which adds a coordinator that presents only a one-time token.
+//!
+//! The service needs no client certificate. Therefore an unknown token causes no write, and few
+//! requests are handled concurrently.
 
 use coordinator_core::{
     Actor, Command, CreateJoinToken, JoinToken, Outcome, RedeemJoinToken, Refusal, Sender, State,
@@ -17,12 +19,12 @@ use zeroize::Zeroizing;
 use super::{Shared, convert, core_request, members};
 use crate::authority::Authority;
 
-/// Strangers heard at one time: each costs a question to a majority, and joins are rare.
+/// Maximum number of concurrent unauthenticated requests. Each costs a quorum read, and joins are
+/// rare.
 const HEARD_MAX: usize = 4;
-/// Largest message: a certificate request and a token are below a kilobyte.
+/// Maximum message size. A certificate request and a token take less than 1 KB.
 pub(crate) const MESSAGE_BYTES_MAX: usize = 16 << 10;
 
-/// The `Join` service.
 pub(crate) struct JoinService {
     shared: Shared,
     heard: Semaphore,
@@ -32,8 +34,8 @@ fn refused(refusal: &Refusal) -> ApiError {
     ApiError::new(refusal.code(), refusal.to_string())
 }
 
-/// The token of this hash. Compared with each in constant time: how long an answer takes says
-/// nothing of how near a guess was.
+/// Returns the unexpired join token with this hash. Hashes are compared in constant time, so the
+/// response time does not reveal how close a guess was.
 fn known(state: &State, hash: &[u8; 32], now: LogTime) -> Result<JoinToken, ApiError> {
     let mut found = None;
     for (candidate, token) in state.join_tokens() {
@@ -41,7 +43,7 @@ fn known(state: &State, hash: &[u8; 32], now: LogTime) -> Result<JoinToken, ApiE
             found = Some(token.clone());
         }
     }
-    // Decided again by `apply`, by the log's own time.
+    // `apply` checks the expiry again, using log time.
     found.filter(|token| token.expires > now).ok_or_else(|| refused(&Refusal::JoinTokenRefused))
 }
 
@@ -54,7 +56,7 @@ impl JoinService {
         &self.shared
     }
 
-    /// Leave to be heard, while it is held.
+    /// Acquires a permit to handle an unauthenticated request, or fails with `Busy`.
     pub(super) fn hear(&self) -> Result<SemaphorePermit<'_>, ApiError> {
         let busy =
             |_| ApiError::new(Code::Busy, "too many coordinators are joining at once; try again");
@@ -118,7 +120,7 @@ impl JoinService {
         })
     }
 
-    /// Whoever holds a token that the fleet knows, as the audit log names it.
+    /// Returns the audit log identity of a known token's holder.
     fn holder_of(&self, hash: &[u8; 32]) -> Sender {
         let mut first = [0; 8];
         first.copy_from_slice(&hash[..8]);
@@ -168,7 +170,7 @@ impl JoinService {
     }
 }
 
-/// What this coordinator certifies with must lead to the root that the token pins.
+/// Checks that this coordinator's CA chains to the root that the token pins.
 pub(super) fn check_root(authority: &Authority, state: &State) -> Result<(), ApiError> {
     let recorded = state.authority().ok_or_else(|| refused(&Refusal::AuthorityMissing))?;
     if recorded.root_certificate == authority.intermediate().root() {
@@ -195,7 +197,7 @@ impl Shared {
             .map_err(|_| convert::invalid("token_hash: expected 32 bytes"))?;
         members::check_address(&message.address)?;
         let view = self.view(false).await?;
-        // The first members are Raft's alone: `apply` does not know them.
+        // Only Raft knows the initial members, so `apply` cannot check for conflicts with them.
         for (node, member) in members::known(&view) {
             let taken = match () {
                 () if member.name == message.name => "name",

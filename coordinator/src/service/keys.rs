@@ -1,5 +1,6 @@
-//! What agents and operators say of keys. No key comes here: public halves, signatures, and wraps,
-//! which are sealed.
+//! The `Keys` gRPC service: key status, key rotation, share attestation and lineages.
+//!
+//! It never receives a secret key in plaintext, only public keys, signatures and wrapped keys.
 
 use coordinator_core::{
     AcquireEpoch, ApproveLineage, AttestShare, BeginLineage, Cluster, Command, FormerKey, Instance,
@@ -20,12 +21,13 @@ use super::{Shared, convert};
 use crate::auth::Caller;
 use crate::keeper::Upload;
 
-/// A wraps file is a header of some hundred bytes and two records.
+/// Maximum size of a wrapped keys file, which holds a header of a few hundred bytes and two
+/// records.
 const WRAPS_BYTES_MAX: usize = 64 << 10;
-/// The coordinator brings the file in itself: this long is enough.
+/// TTL of the upload lease for a wrapped keys file. It can be short because the coordinator uploads
+/// the file itself.
 const LEASE_MILLIS: u64 = 60 * 1000;
 
-/// The `Keys` service.
 pub(crate) struct KeysService(pub(crate) Shared);
 
 fn array<const N: usize>(bytes: &[u8], field: &str) -> Result<[u8; N], ApiError> {
@@ -55,7 +57,7 @@ pub(super) fn former(state: &State) -> Vec<v1::FormerRecoveryKey> {
     state.former_recovery_keys().map(row).collect()
 }
 
-/// What of a cluster is still sealed to a former recovery key.
+/// Returns the cluster's key bundles that are still encrypted to a previous recovery key.
 fn owed(state: &State, cluster: &Cluster) -> Option<v1::OwedKeys> {
     let owed = state.is_rotating().then(|| state.key_bundles_owed(&cluster.id))?;
     let key_bundles = Vec::from_iter(owed.into_iter().map(|(id, sequence)| v1::OwedKeyBundle {
@@ -160,8 +162,8 @@ impl KeysService {
         }
     }
 
-    /// Brings the file in under an upload of its own, as any other bundle, and has it take the place
-    /// of the older ones.
+    /// Stores a wrapped keys file under its own upload lease, like any other bundle, and replaces
+    /// the previous ones with it.
     async fn replace(
         &self,
         caller: &Caller,
@@ -181,14 +183,14 @@ impl KeysService {
             ));
         }
         let key_bundle = convert::bundle_id(&message.key_bundle_id, "key_bundle_id")?;
-        // The lead is read again by the keeper; this is for a clear word before anything is stored.
+        // Validate the write ID early, to fail with a clear error before anything is stored.
         message.write_id.as_ref().map(convert::write_id).transpose()?;
         let (lease, index) = self.open(&view.state, cluster).await?;
         let result = self.bring(cluster, key_bundle, lease, index, &message).await;
         if result.is_err() {
             let reason = coordinator_core::UploadEnd::Failed;
             let end = Command::EndUpload(coordinator_core::EndUpload { lease, reason });
-            // It ends by itself otherwise.
+            // If this fails, the lease expires automatically.
             let _ = self.0.accepted(core_request(None, end)).await;
         }
         result
@@ -202,7 +204,8 @@ impl KeysService {
         let row = state.cluster(&cluster).ok_or_else(|| super::no_cluster(state))?;
         let mut epoch = row.epoch;
         if row.instance.is_none() {
-            // No agent of this generation of the fleet: nobody is fenced off by it.
+            // No agent has opened a session in this generation of the fleet, so acquiring an epoch
+            // fences off no agent.
             let mut bytes = [0; 16];
             self.0.env.random.fill(&mut bytes);
             let instance = Instance::from_bytes(bytes);

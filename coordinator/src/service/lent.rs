@@ -1,16 +1,20 @@
-//! Sessions for writes that come without one. A write is sent again when the leader changes, so it needs a
-//! number; and the state keeps each session for a day, so one for each write would fill it.
+//! Pool of client sessions for writes that arrive without one.
+//!
+//! A write is resent when the leader changes, so it needs a session and a sequence number for
+//! deduplication. The state keeps each session for a day, so a new session per write would fill the
+//! session table.
 
 use std::sync::{Mutex, MutexGuard, PoisonError};
 
 use proto_types::SessionId;
 use proto_types::env::Random;
 
-/// The sessions that nobody uses now, each with its last number.
+/// The idle sessions, each with its last sequence number.
 #[derive(Default)]
 pub(crate) struct Lender(Mutex<Vec<(SessionId, u64)>>);
 
-/// A session of one write alone, until this is dropped: no other one overtakes it.
+/// Exclusive use of a session for one write, so that no other write overtakes it. Dropping it
+/// returns the session to the pool.
 pub(super) struct Lent<'a> {
     lender: &'a Lender,
     pub(super) write: (SessionId, u64),
@@ -28,7 +32,7 @@ impl Lender {
 }
 
 impl Lent<'_> {
-    /// The state has forgotten this session.
+    /// Switches to a new session after the current one has expired.
     pub(super) fn begin_anew(&mut self, random: &dyn Random) {
         self.write = (SessionId::random(random), 1);
     }

@@ -1,4 +1,4 @@
-//! Lists of clusters and findings: which rows, in which order, and what each says.
+//! Filtering, sorting and pagination for lists of clusters and findings.
 
 use std::collections::BTreeMap;
 
@@ -11,12 +11,13 @@ use super::convert;
 use super::pages::{Page, Place, Wanted};
 use crate::keeper::Look;
 
-/// A value of a newer schema must not be taken for none.
+/// Parses an enum field. An unknown value from a newer schema is an error and must not be treated
+/// as unset.
 fn known<E: TryFrom<i32>>(value: i32, field: &str) -> Result<E, ApiError> {
     E::try_from(value).map_err(|_| convert::invalid(format!("{field}: unknown value {value}")))
 }
 
-/// Sealed bytes of one copy, by cluster.
+/// Returns the encrypted bytes stored per cluster, counting one replica.
 pub(super) fn stored(state: &State) -> BTreeMap<ClusterId, u64> {
     let mut stored = BTreeMap::new();
     for (_, row) in state.bundles() {
@@ -25,7 +26,7 @@ pub(super) fn stored(state: &State) -> BTreeMap<ClusterId, u64> {
     stored
 }
 
-/// When its last good point was committed; 0: it has none.
+/// Returns the commit time of the cluster's newest complete backup, or 0 if there is none.
 fn proved_ms(state: &State, cluster: &Cluster) -> u64 {
     state.newest_proved_point(&cluster.id).map_or(0, |point| point.committed.as_millis())
 }

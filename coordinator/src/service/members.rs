@@ -1,5 +1,5 @@
-//! Who belongs to the fleet's coordinators: what admins ask for. The leader carries it out
-//! (`crate::membership`).
+//! Handlers for admin requests that change the coordinator membership. The leader carries out the
+//! changes (`crate::membership`).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,12 +19,13 @@ fn settled(view: &Published) -> Result<&BTreeSet<NodeId>, ApiError> {
     })
 }
 
-/// Whether what is asked for has begun: the answer to whoever asked first may have been lost.
+/// Returns `true` if the requested change has already started. The request may be a retry after a
+/// lost response.
 fn is_under_way(view: &Published, is_asked: impl FnOnce(&Change) -> bool) -> bool {
     view.state.change().is_some_and(is_asked)
 }
 
-/// Refuses what nobody can connect to.
+/// Rejects an address that clients cannot connect to.
 pub(super) fn check_address(address: &str) -> Result<(), ApiError> {
     proto_types::check_advertised(address)
         .map_err(|error| ApiError::new(Code::InvalidArgument, error.to_string()))
@@ -47,7 +48,7 @@ impl Shared {
                 ),
             ));
         }
-        // The first members are Raft's alone: `apply` does not know their names.
+        // Only Raft knows the initial members, so `apply` cannot check their names.
         let taken = view.members.iter().find(|(_, member)| member.name == message.name);
         if let Some((node, member)) = taken
             && member.address != message.address
@@ -107,7 +108,7 @@ impl Shared {
         check_address(&message.address)?;
         let node = self.node(message.node_id, &message.node_name).await?;
         let known = known(&self.view(false).await?);
-        // The first members are Raft's alone: `apply` does not know their addresses.
+        // Only Raft knows the initial members, so `apply` cannot check their addresses.
         let other = known.iter().find(|(id, m)| **id != node && m.address == message.address);
         if let Some((other, _)) = other {
             return Err(ApiError::new(
@@ -137,7 +138,7 @@ impl Shared {
     }
 }
 
-/// Everybody who belongs to the fleet's coordinators, also who was admitted a moment ago.
+/// Returns all coordinators, including those that were just admitted and are not yet Raft members.
 pub(super) fn known(view: &Published) -> BTreeMap<NodeId, Member> {
     let mut known = (*view.members).clone();
     for row in view.state.nodes().filter(|row| row.state == NodeState::Admitted) {
@@ -148,7 +149,7 @@ pub(super) fn known(view: &Published) -> BTreeMap<NodeId, Member> {
     known
 }
 
-/// What `status` shows of a change of voters.
+/// Returns the voter change in progress, for `status`.
 pub(super) fn change(view: &Published) -> Option<v1::VoterChange> {
     let change = view.state.change()?;
     Some(v1::VoterChange {

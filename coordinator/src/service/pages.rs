@@ -1,5 +1,8 @@
-//! Pages of a list. Each row has a place in the list's order, and a page's token is the place of its last
-//! row: so it is good on every coordinator, for ever, and rows that come or go shift nothing.
+//! Keyset pagination for list requests.
+//!
+//! Each row has a sort key, and a page token holds the key of the page's last row. A token is
+//! therefore valid on every coordinator and never expires, and added or removed rows do not shift
+//! the pages.
 
 use prost::Message;
 use proto::ApiError;
@@ -7,12 +10,12 @@ use proto::pages::PageRequest;
 
 use super::convert::invalid;
 
-/// Rows of a page.
+/// Maximum number of rows per page.
 const ROWS_MAX: usize = proto::pages::ROWS_MAX as usize;
-/// A page ends with the row that takes it beyond this. Clients take 4 MiB.
+/// A page ends with the row that takes its size over this limit. Clients accept 4 MiB.
 const BYTES_MAX: usize = 1 << 20;
 
-/// Where a row stands: its parts, compared one after the other.
+/// A row's sort key. Its parts are compared in order.
 #[derive(Debug, Clone, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Place(Vec<u8>);
 
@@ -21,34 +24,34 @@ impl Place {
         self.id(&number.to_be_bytes())
     }
 
-    /// Bytes of a length that all rows have.
+    /// Appends bytes, which must have the same length in every row.
     pub(super) fn id(mut self, id: &[u8]) -> Self {
         self.0.extend(id);
         self
     }
 
-    /// Text without control characters.
+    /// Appends text, which must not contain control characters.
     pub(super) fn text(self, text: &str) -> Self {
         self.id(text.as_bytes()).id(&[0])
     }
 }
 
-/// Which page of which list is asked for.
+/// The parsed pagination parameters of a list request.
 #[derive(Debug)]
 pub(super) struct Wanted {
-    /// `None`: all, however much that is.
+    /// The page size, or `None` for all rows without any limit.
     rows: Option<usize>,
     after: Option<Place>,
-    /// Of what chooses and orders the rows.
+    /// Checksum of the request's filters and sort order.
     question: u32,
 }
 
-/// A page, and what follows.
+/// One page of results.
 pub(super) struct Page<M> {
     pub(super) rows: Vec<M>,
-    /// Empty: there are no more.
+    /// Token for the next page. Empty on the last page.
     pub(super) next_token: String,
-    /// Rows of all pages.
+    /// Number of rows across all pages.
     pub(super) total: u64,
 }
 
@@ -58,7 +61,8 @@ impl Wanted {
         Self::new(size, token, &request.question())
     }
 
-    /// A token is good for no other `question`.
+    /// Parses the page size and token. A token is valid only for the `question` (filters and sort
+    /// order) that it was issued for.
     fn new(size: u64, token: &str, question: &impl Message) -> Result<Self, ApiError> {
         let question = crc32c::crc32c(&question.encode_to_vec());
         let rows = usize::try_from(size).ok().filter(|rows| (1..=ROWS_MAX).contains(rows));
@@ -76,7 +80,8 @@ impl Wanted {
         Ok(wanted)
     }
 
-    /// The same for a list that older clients know without pages: who asks for none gets all.
+    /// Parses a request for a list that older clients use without pagination. A request with
+    /// neither a page size nor a token gets all rows.
     pub(super) fn or_all(request: &impl PageRequest) -> Result<Self, ApiError> {
         let wanted = Self::of(request)?;
         let is_paged = request.page() != (0, "");
@@ -87,8 +92,8 @@ impl Wanted {
         format!("{:08x}.{}", crc32c::crc32c_append(self.question, &place.0), hex::encode(&place.0))
     }
 
-    /// The page out of all rows, which may come in any order and have a place each of their own. Only those
-    /// of the page become messages, of which `bytes` says how long they are.
+    /// Selects the requested page from `rows`, which may be in any order and must have unique sort
+    /// keys. Only the rows on the page are converted to messages. `bytes` returns a message's size.
     pub(super) fn cut_by<R, M>(
         &self,
         rows: impl IntoIterator<Item = (Place, R)>,
@@ -121,7 +126,7 @@ impl Wanted {
         page
     }
 
-    /// [`Self::cut_by`] where a row is one message.
+    /// Like [`Self::cut_by`], for rows that each convert to one protobuf message.
     pub(super) fn cut<R, M: Message>(
         &self,
         rows: impl IntoIterator<Item = (Place, R)>,

@@ -1,4 +1,5 @@
-//! What coordinators ask of each other. Every call is checked for fleet and node identity first.
+//! The `Peer` gRPC service for calls between coordinators. Every call first checks the caller's
+//! fleet and node identity.
 
 use bytes::Bytes;
 use coordinator_core::codec;
@@ -14,28 +15,28 @@ use crate::peers::{check_stamp, levels_of};
 use crate::raft::SnapshotData;
 use crate::succession;
 
-/// The act of calling what only coordinators may.
+/// Audit event name for a denied call to this service.
 const CALL_PEER: &str = "call-peer";
 
-/// The `Peer` service.
 pub(crate) struct PeerService(pub(crate) Shared);
 
 impl PeerService {
     fn check<T>(&self, request: &Request<T>) -> Result<NodeId, ApiError> {
         let caller = self.0.caller(request)?;
         let node = caller.coordinator().inspect_err(|error| {
-            // Here, because not every call of a peer runs in `answer`.
+            // Record the denial here, because not every peer call goes through the common request
+            // wrapper.
             let sender = caller.sender(self.0.config.node_id);
             self.0.refusals.note(sender, CALL_PEER.to_owned(), error.code());
             Asked::recorded();
         })?;
-        // What coordinators refuse each other is their own business.
+        // Errors between coordinators are not recorded in the audit log.
         Asked::recorded();
         check_stamp(request.metadata(), self.0.config.fleet.id, self.0.config.node_id, node)?;
         Ok(node)
     }
 
-    /// The same, of a call that only members may make.
+    /// Authenticates a call that only current members with a compatible feature level may make.
     fn member<T>(&self, request: &Request<T>) -> Result<NodeId, ApiError> {
         let node = self.check(request)?;
         if self.0.raft.local().state.was_removed(node) {
@@ -175,12 +176,12 @@ impl Peer for PeerService {
             let message = request.into_inner();
             let mut request = codec::decode_request(&message.request).map_err(unknown)?;
             request.sender = if message.sender.is_empty() {
-                // The coordinator's own.
+                // The calling coordinator made this write on its own behalf.
                 Asked::sender()
             } else {
                 Some(codec::decode_sender(&message.sender).map_err(unknown)?)
             };
-            // One hop only: a node that does not lead says so.
+            // A write is forwarded only once: a node that is not the leader returns an error.
             let (outcome, index) = self.0.raft.propose_here(request).await?;
             Ok(v1::ProposeResponse {
                 outcome: Bytes::from(codec::encode_outcome(&outcome)),
@@ -257,7 +258,7 @@ impl Peer for PeerService {
             self.member(&request)?;
             let authority = self.0.certifies()?;
             let next = succession::read(request.into_inner())?;
-            // What counts already is not replaced by another one of its number.
+            // Never replace the active CA with another one that has the same number.
             if next.number() > authority.intermediate().number() {
                 authority.take(&self.0.env, next).await?;
             }
@@ -293,7 +294,8 @@ impl Peer for PeerService {
         status.removed_caller = view.state.was_removed(caller);
         let marked = self.0.raft.roll().marks().of(caller).log_index;
         status.caller_log_index = self.0.raft.acknowledged_by(caller).max(marked);
-        // A node that joined later names in its config whom it can ask, not who was there first.
+        // The config of a node that joined later lists the peers to contact, not the initial
+        // members.
         let is_first = !self.0.config.join && self.0.config.members.contains_key(&caller);
         status.knows_caller = view.state.has_taken_part(caller, &view.voters, is_first);
         Ok(Response::new(status))

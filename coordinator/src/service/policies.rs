@@ -1,4 +1,4 @@
-//! Policies and labels: what is kept of which clusters.
+//! The `Policies` gRPC service: retention policies, cluster labels and retention previews.
 
 mod verdicts;
 
@@ -21,13 +21,12 @@ use crate::raft::Published;
 use crate::retention;
 use verdicts::Change;
 
-/// Messages between the judging of points and the network.
+/// Maximum number of messages buffered between retention evaluation and the network.
 const MESSAGES_IN_FLIGHT: usize = 64;
 
-/// The `Policies` service.
 pub(crate) struct PoliciesService(pub(crate) Shared);
 
-/// A file whose tests hold in this state.
+/// Parses a policy file and runs its tests against the current state.
 fn tested(file: Option<&v1::PolicyFile>, view: &Published) -> Result<PolicyFile, ApiError> {
     let file = file.ok_or_else(|| convert::invalid("file: a policy file is required"))?;
     let file = PolicyFile::parse(&file.name, &file.text)?;

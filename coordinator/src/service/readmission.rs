@@ -1,6 +1,7 @@
-//! An admin who is let in by the fleet's recovery key, because no admin is left to do it. Only somebody
-//! with the files of a coordinator may ask, and he gets nothing without the key: its signature is held
-//! against the replicated state. Every admin hears of it.
+//! Grants admin access with the fleet's recovery key when no admin is left.
+//!
+//! The caller needs both a coordinator's certificate and a signature by the recovery key, which is
+//! verified against the replicated state. A finding notifies all admins.
 
 use coordinator_core::finding_kinds::ADMIN_RECOVERED;
 use coordinator_core::{Actor, Outcome, Scope, Subject, Topic};
@@ -11,18 +12,18 @@ use super::{Shared, convert, core_request, unexpected, vanished};
 use crate::audit::Asked;
 use crate::auth::Caller;
 
-/// Who asks for such a token redeems it at once.
+/// Maximum token lifetime. The requester redeems the token immediately.
 const TTL_MS_MAX: u64 = 60 * 60 * 1000;
 
 impl Shared {
-    /// Checks that a token for an admin may be made; records it, and has it found.
+    /// Authorizes the creation of an admin token, records an audit event and raises a finding.
     pub(super) async fn readmit(
         &self,
         caller: &Caller,
         message: &v1::CreateEnrolTokenRequest,
     ) -> Result<(), ApiError> {
         let node = caller.coordinator()?;
-        // Root on its host, and not the coordinator by itself.
+        // Attribute the request to root on the coordinator's host, not to the coordinator process.
         let mut sender = caller.sender(self.config.node_id);
         sender.actor = Actor::Console(node);
         Asked::by(sender);

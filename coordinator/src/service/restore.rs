@@ -1,5 +1,7 @@
-//! Bringing a snapshot into this fleet, while it is empty: the state piece by piece through the log,
-//! the bundles as agents upload them. What is allowed is decided in `coordinator_core`.
+//! The `Restore` gRPC service, which restores a coordinator snapshot into an empty fleet.
+//!
+//! The state goes through the Raft log in chunks, and bundles are uploaded the same way as from
+//! agents. `coordinator_core` decides whether each step is allowed.
 
 use std::collections::{BTreeSet, VecDeque};
 
@@ -21,14 +23,13 @@ use super::{ReceiverStreamOf, Shared, convert, core_request, lease_gone};
 use crate::generation;
 use crate::keeper::{Keeper, Upload};
 
-/// Pieces on their way into the log at one time. Raft keeps the order in which they are handed over.
+/// Maximum number of state chunks proposed concurrently. Raft preserves their submission order.
 const PIECES_IN_FLIGHT: usize = 16;
-/// Requests to the bucket at one time.
+/// Maximum number of concurrent bucket requests.
 const CONCURRENT_READS: usize = 8;
 const CATALOG_PART_BYTES: usize = 1 << 20;
 const HEADERS_MAX: usize = 256;
 
-/// The `Restore` service.
 pub(crate) struct RestoreService(pub(crate) Shared);
 
 impl RestoreService {
@@ -66,7 +67,7 @@ impl RestoreService {
         }
     }
 
-    /// The restore of this name, which must be under way.
+    /// Returns the restore with this ID, or an error if it is not in progress.
     async fn under_way(&self, id: LeaseId) -> Result<RestoreRow, ApiError> {
         let state = self.0.view(false).await?.state;
         state.restore().filter(|restore| restore.id == id).cloned().ok_or_else(|| lease_gone(id))
@@ -121,7 +122,8 @@ impl RestoreService {
         Ok(v1::SendStateResponse { received })
     }
 
-    /// Only the leader's own queue keeps an order; through another node one piece goes at a time.
+    /// Returns the number of chunks that may be proposed concurrently. Only the leader's own queue
+    /// preserves order, so other nodes send one at a time.
     fn in_flight(&self) -> usize {
         if self.0.raft.status().is_leader { PIECES_IN_FLIGHT } else { 1 }
     }
@@ -144,13 +146,13 @@ impl RestoreService {
             return Err(convert::invalid("a bundle must start with a `begin` message"));
         };
         let bundle = convert::bundle_id(&begin.bundle_id, "bundle_id")?;
-        // Ours and not the sender's word: the peers wait for this index.
+        // Use the index from the state, not the sender's, because peers wait for this index.
         let (lease, lease_index) = if begin.lease_id.is_empty() {
             let view = self.0.view(false).await?;
             if !view.state.bundle(&bundle).is_some_and(BundleRow::is_nowhere) {
                 return Ok(v1::UploadBundleResponse::default());
             }
-            // What points need stays, whoever brought it.
+            // A bundle that a backup references is kept regardless of who uploaded it.
             (generation::restore_id(&self.0.env), view.applied)
         } else {
             let restore = convert::lease_id(&begin.lease_id, "lease_id")?;
@@ -158,7 +160,8 @@ impl RestoreService {
         };
         let upload =
             Upload { lease, lease_index, bundle, bytes: begin.bytes, offset: begin.offset };
-        // However long a bundle may be that is made today: this one was taken once.
+        // The current bundle size limit does not apply, because this bundle was already accepted
+        // once.
         let pieces = futures::stream::unfold(stream, |mut stream| async move {
             let piece = match stream.message().await {
                 Ok(Some(message)) => match message.part {
@@ -179,7 +182,7 @@ impl RestoreService {
         })
     }
 
-    /// Streams every record of the bucket catalog. Errors of the bucket end the stream.
+    /// Streams every record of the bucket catalog. A bucket error ends the stream.
     fn read_catalog(&self) -> Result<ReceiverStreamOf<v1::CatalogPart>, ApiError> {
         let keeper = self.0.keeper.clone();
         if keeper.bucket_url().is_none() {
@@ -270,7 +273,7 @@ async fn send_catalog(
     Ok(())
 }
 
-/// Cuts what has arrived into pieces of a log entry's length; the last one may be shorter.
+/// Splits the buffered data into chunks that fit in a log entry. The last chunk may be shorter.
 fn pieces(rest: &mut BytesMut, is_end: bool) -> VecDeque<Bytes> {
     let mut pieces = VecDeque::new();
     while rest.len() >= limits::RESTORE_PIECE_BYTES_MAX {

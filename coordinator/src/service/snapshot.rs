@@ -1,5 +1,7 @@
-//! `SaveSnapshot`: the leader confirms itself, takes the state, streams it, and has an entry
-//! committed that only it could have appended (invariant S1). Any other node passes the stream on.
+//! Handler for `SaveSnapshot`, which streams a coordinator snapshot to a client.
+//!
+//! The leader confirms its leadership, captures and streams the state, and then commits an entry
+//! that only it could have appended (invariant S1). Any other node proxies the leader's stream.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -23,19 +25,21 @@ use crate::snapshot_file::{
     BUNDLES, META, Meta, STATE, Seal, Sums, audit_entry_name, require_restorable,
 };
 
-/// Bytes of one message.
+/// Maximum number of data bytes per message.
 const PIECE_BYTES: usize = 1 << 20;
-/// Messages on their way; with what the transport buffers, a slow reader holds some megabytes.
+/// Maximum number of buffered messages. With the transport's buffers, a slow client ties up a few
+/// megabytes.
 const PIECES_IN_FLIGHT: usize = 4;
 
-/// A reader gives a stream up that is silent for long.
+/// Interval between keepalive messages. Clients abort a stream that is idle for too long.
 const SIGN_OF_LIFE: Duration = Duration::from_secs(3);
 
-/// Who takes nothing for so long is given up: every bundle stays as long as somebody reads. A reader
-/// with a limit of some kilobytes per second takes a message in that time.
+/// Time after which a client that reads nothing is dropped, because no bundle can be deleted while
+/// the stream is open. A client limited to a few kilobytes per second can still read one message in
+/// this time.
 const READER_PATIENCE: Duration = Duration::from_secs(600);
 
-/// Three quarters of what can be restored.
+/// Returns `true` if the state exceeds three quarters of the restorable size.
 const fn is_large(state_bytes: u64) -> bool {
     state_bytes > limits::RESTORE_BYTES_MAX / 4 * 3
 }
@@ -43,7 +47,8 @@ const fn is_large(state_bytes: u64) -> bool {
 type Out = mpsc::Sender<Result<v1::SnapshotPart, Status>>;
 
 impl Shared {
-    /// Where to ask instead, for who wants to hear that: what goes through two coordinators costs both.
+    /// Redirects the client to the leader if it asked for that, because proxying puts load on two
+    /// coordinators.
     pub(super) fn snapshot_elsewhere(
         &self,
         request: &v1::SaveSnapshotRequest,
@@ -91,7 +96,8 @@ impl Shared {
         Ok(ReceiverStreamOf::new(receiver))
     }
 
-    /// On the leader, for whoever asks; refused in the stream's first message by any other node.
+    /// Streams a snapshot from this node. If it is not the leader, the first message of the stream
+    /// is an error.
     pub(crate) fn save_snapshot_here(
         &self,
         request: v1::SaveSnapshotRequest,
@@ -105,8 +111,8 @@ impl Shared {
         Ok(self.begin_snapshot(request, Some(slot)))
     }
 
-    /// The same for the schedule, which saves one at a time: that one is never refused because others
-    /// are being saved.
+    /// Streams a scheduled snapshot. The scheduler saves one at a time, so it is exempt from the
+    /// concurrency limit.
     pub(crate) fn save_scheduled_snapshot(
         &self,
         include_bundles: bool,
@@ -131,7 +137,7 @@ impl Shared {
                 let streamed = shared.stream_snapshot(request, is_manual, &sender).await;
                 if let Err(error) = streamed {
                     tracing::warn!(event = "snapshot_not_saved", %error, "a snapshot failed");
-                    // Who does not read any more needs no reason.
+                    // Sending fails only if the client has stopped reading.
                     let telling = sender.send(Err(error.into()));
                     let _ = tokio::time::timeout(READER_PATIENCE, telling).await;
                 }
@@ -148,7 +154,7 @@ impl Shared {
     ) -> Result<(), ApiError> {
         let include_bundles = request.include_bundles;
         let _protected = self.keeper.protect_pruned_objects();
-        // Before the state is taken, which says what is read.
+        // Protect the bundles before capturing the state, which determines the bundles to read.
         let _all_stay = if include_bundles { Some(self.raft.keep_bundles().await?) } else { None };
         let (leadership, view) = self.raft.confirm().await?;
         // Releases 47aa29c and 06320ed do not send their level and cannot be told apart.
@@ -216,7 +222,8 @@ impl Shared {
             .await
     }
 
-    /// Long before nothing can be saved any more, people hear of it.
+    /// Raises or clears the finding that the state is approaching the size at which snapshots can
+    /// no longer be saved.
     async fn tell_of_size(&self, state: &State, bytes: u64) -> Result<(), ApiError> {
         let finding = Topic::of_fleet(&STATE_LARGE);
         let due = is_large(bytes).then(|| {
@@ -233,8 +240,8 @@ impl Shared {
         }
     }
 
-    /// The whole state in memory: a reader that is slow must not hold a thread. Its length comes first, so
-    /// that nothing can be sent before all of it is there; hence both parts at once.
+    /// Encodes the whole state in memory, so that a slow client does not block a thread. Nothing
+    /// can be sent until the total length is known, so both parts are encoded in parallel.
     async fn encode(&self, state: Arc<State>) -> Result<Vec<Bytes>, ApiError> {
         type Write = fn(&State, &mut dyn std::io::Write) -> std::io::Result<()>;
         let part = |write: Write| {
@@ -255,8 +262,8 @@ impl Shared {
         Ok(pieces)
     }
 
-    /// What of the audit log is in files. A snapshot is not refused for a segment that this node lacks:
-    /// its reader says what is missing.
+    /// Sends the closed audit log segments. A segment that this node lacks does not fail the
+    /// snapshot; the reader reports the missing entries.
     async fn send_audit_segments(
         &self,
         state: &State,
@@ -282,9 +289,10 @@ impl Shared {
     }
 
     async fn send_bundles(&self, state: &State, sending: &mut Sending<'_>) -> Result<(), ApiError> {
-        // What nobody has is no reason to save nothing of the rest: the reader tells how many there are.
+        // Skip bundles that are lost everywhere, so that the rest is still saved. The reader
+        // reports how many are missing.
         for (id, row) in state.bundles().filter(|(_, row)| !row.is_nowhere()) {
-            // Verified while it is read, and brought from a peer where it is missing here.
+            // The bundle is verified as it is read, and fetched from a peer if it is missing here.
             let reading = self.keeper.clone().read(*id, 0, 0);
             let mut source = sending.while_waiting(reading).await??;
             let name = format!("{BUNDLES}{id}");
@@ -301,7 +309,8 @@ impl Shared {
     }
 }
 
-/// What is written, in pieces of one message each: one long buffer would be copied whenever it grows.
+/// A writer that collects its output in message-sized chunks. A single buffer would be copied each
+/// time it grows.
 #[derive(Default)]
 struct Pieces {
     full: Vec<Bytes>,
@@ -353,7 +362,7 @@ impl Sending<'_> {
         }
     }
 
-    /// Does something that takes its time, and tells the reader every now and then that it goes on.
+    /// Awaits slow work while sending periodic keepalive messages to the client.
     async fn while_waiting<T>(&self, work: impl Future<Output = T>) -> Result<T, ApiError> {
         let mut work = std::pin::pin!(work);
         loop {
@@ -369,7 +378,7 @@ impl Sending<'_> {
         self.part(v1::snapshot_part::Part::Entry(entry)).await
     }
 
-    /// An entry whose SHA-256 is known.
+    /// Sends an entry whose SHA-256 is already known.
     async fn hashed(
         &mut self,
         name: &str,
@@ -390,7 +399,7 @@ impl Sending<'_> {
         self.begin(name, bytes as u64).await?;
         let mut hash = Sha256::new();
         for piece in pieces {
-            // While the one before is on its way.
+            // Hashing overlaps with sending the previous chunk.
             hash.update(&piece);
             self.part(v1::snapshot_part::Part::Data(piece)).await?;
         }

@@ -1,4 +1,5 @@
-//! Watches: each follows this node's feed from the place that its client has come to.
+//! The `Updates` gRPC service, which streams changes from this node's feed, starting at each
+//! client's log position.
 
 use std::time::Duration;
 
@@ -20,15 +21,14 @@ use crate::auth::Caller;
 use crate::feed::{Entry, Gone};
 use crate::raft::Published;
 
-/// How often a majority is asked whether this node still hears of everything. The schema promises an answer
-/// every five seconds.
+/// Interval between quorum reads that confirm that this node is up to date. The API promises a
+/// response every five seconds.
 const CONFIRM_EVERY: Duration = Duration::from_secs(4);
-/// An answer ends with the entry that takes it beyond this.
+/// A response ends with the entry that takes its size over this limit.
 const BYTES_MAX: usize = 256 << 10;
-/// Entries that are looked through without a pause.
+/// Maximum number of entries scanned before yielding.
 const ENTRIES_MAX: usize = 512;
 
-/// The `Updates` service.
 pub(crate) struct UpdatesService(pub(crate) Shared);
 
 struct Watch {
@@ -37,9 +37,10 @@ struct Watch {
     choice: Choice,
     published: watch::Receiver<Published>,
     log_id: u64,
-    /// All up to here was told, or is nothing that was asked for.
+    /// All updates up to this index have been sent or filtered out.
     after: LogIndex,
-    /// When a majority is asked next; `None`: one was just asked, and the client is owed an answer.
+    /// Time of the next quorum read. `None` means that one just succeeded and a response to the
+    /// client is due.
     confirm_at: Option<Instant>,
 }
 
@@ -136,7 +137,8 @@ impl Watch {
         })
     }
 
-    /// What the feed has next, up to the state that is published. Moves on over it.
+    /// Returns the next batch of matching updates, up to the published state, and advances the
+    /// position past them.
     fn take(&mut self, view: &Published) -> Result<Vec<v1::Update>, ApiError> {
         let entries = self.shared.feed.between(self.after, view.applied, ENTRIES_MAX)?;
         let (mut updates, mut bytes) = (Vec::new(), 0);
@@ -160,7 +162,7 @@ impl Watch {
     async fn next(&mut self) -> Result<v1::WatchResponse, ApiError> {
         loop {
             if self.confirm_at.is_some_and(|at| at <= Instant::now()) {
-                // Cut off from the others, this node would be silent like a fleet in which nothing happens.
+                // Without this check, a partitioned node would look the same as an idle fleet.
                 let view = self.shared.view(false).await?;
                 self.caller.require_valid(&view.state, self.shared.env.clock.now())?;
                 self.confirm_at = None;
@@ -188,7 +190,8 @@ impl Watch {
     }
 }
 
-/// The cluster of this name or id that one of these entries deleted: its watch still has that to tell.
+/// Finds a cluster with this name or ID that one of the entries deleted. A watch on it must still
+/// report the deletion.
 fn deleted<'a>(entries: impl Iterator<Item = &'a Entry>, named: &str) -> Option<ClusterId> {
     let updates = entries.flat_map(|entry| &entry.updates);
     let gone = updates.filter(|update| update.what == Happened::ClusterDeleted);
@@ -215,7 +218,7 @@ impl Updates for UpdatesService {
             let caller = self.0.caller(&request)?;
             caller.operator("watch the fleet", Role::Viewer)?;
             let watch = Watch::begin(&self.0, caller, request.into_inner()).await?;
-            // Made as they are read: a client that reads nothing costs nothing.
+            // Responses are produced on demand, so a client that does not read uses no resources.
             let answers = futures::stream::try_unfold(watch, |mut watch| async move {
                 let stopping = watch.shared.stopping.clone();
                 let answer = stopping.run_until_cancelled(watch.next()).await;

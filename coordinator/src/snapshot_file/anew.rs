@@ -1,37 +1,41 @@
-//! What a fleet that is founded anew from a snapshot asks of it: who knew its coordinators and operators, and
-//! which numbers to begin with. Whatever was restored from the same snapshot before, and was lost again,
-//! gave out those that follow the snapshot's: so they begin the later, the more time lies between the
-//! snapshot and the founding.
+//! Snapshot queries for initializing a new fleet from it: the known coordinators and users, and the
+//! first node IDs and backup numbers.
+//!
+//! An earlier fleet may have been restored from the same snapshot, used the numbers that follow the
+//! snapshot's, and then been lost. To avoid reusing them, numbering skips ahead in proportion to
+//! the snapshot's age.
 
 use coordinator_core::{NodeState, PartyId, PartyRow, State, codec};
 use proto_types::{LogTime, Sha256};
 
 use super::Usable;
 
-/// Ids of coordinators are one for each second, steps of points one for each minute.
+/// Node IDs advance by one per second of the snapshot's age, and backup numbers by one step per
+/// minute.
 const IDS_PER_STEP: u64 = 60;
 
 impl Usable {
-    /// `host:port` of the coordinators that the state names.
+    /// Returns the `host:port` addresses of the coordinators in the state.
     #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         let nodes = self.state.nodes().filter(|node| node.state == NodeState::Admitted);
         nodes.map(|node| node.address.clone()).collect()
     }
 
-    /// Whether certificates of an operator of this name were recorded or revoked.
+    /// Returns `true` if the state has an issued or revoked certificate for this user.
     #[must_use]
     pub fn knows_operator(&self, name: &str) -> bool {
         self.state.party(&PartyId::Operator(name.to_owned())).is_some()
     }
 
-    /// Whether an operator's certificate of this generation counts once the snapshot is restored.
+    /// Returns `true` if the user's certificate of this generation is valid after the snapshot is
+    /// restored.
     #[must_use]
     pub fn lets_in(&self, operator: &str, generation: u32) -> bool {
         lets_in(self.state.party(&PartyId::Operator(operator.to_owned())), generation)
     }
 
-    /// The largest node id that it knows of.
+    /// Returns the largest node ID in the snapshot.
     fn last_node(&self) -> u64 {
         let listed = self.meta.nodes.iter().copied();
         let known = self.state.nodes().map(|node| node.id.get());
@@ -40,15 +44,16 @@ impl Usable {
         listed.chain(known).chain(holders).chain([self.meta.leader]).max().unwrap_or(0)
     }
 
-    /// The id of the first coordinator of a fleet that is founded from it at this moment.
+    /// Returns the first node ID for a fleet that is initialized from this snapshot at `now`.
     #[must_use]
     pub fn first_node(&self, now: LogTime) -> u64 {
         let age_ms = now.as_millis().saturating_sub(self.meta.log_time_ms);
         self.last_node() + 1 + age_ms / 1000
     }
 
-    /// Has points of the restored fleet begin by the ids of its coordinators, so that a restore that is gone
-    /// on with comes to the same. Gives the state's bytes, where they are not those in the file.
+    /// Advances the backup numbers of the restored fleet. The offset is derived from its node IDs,
+    /// so that a resumed restore gets the same result. Returns the new encoded state if it differs
+    /// from the file's.
     pub fn renumber(&mut self, nodes: impl Iterator<Item = u64>) -> Option<Vec<u8>> {
         let steps = steps(self.last_node(), nodes);
         if steps == 0 {
@@ -57,7 +62,8 @@ impl Usable {
         Some(self.encode_instead(&self.state.with_later_points(steps)))
     }
 
-    /// Encodes a state that is restored instead of the one in the file.
+    /// Encodes a state to restore in place of the file's, and updates the recorded size and
+    /// checksum.
     pub(super) fn encode_instead(&mut self, state: &State) -> Vec<u8> {
         let mut bytes = Vec::new();
         codec::write_state(state, &mut bytes).expect("writing to memory cannot fail");
@@ -67,12 +73,14 @@ impl Usable {
     }
 }
 
-/// By the rule of `coordinator_core::restore`: what the snapshot says of the name is taken over.
+/// Mirrors the rule in `coordinator_core::restore`: the snapshot's record for the user name takes
+/// precedence.
 fn lets_in(theirs: Option<&PartyRow>, generation: u32) -> bool {
     theirs.is_none_or(|row| (row.least..=row.issued).contains(&generation))
 }
 
-/// Ids that were given by hand follow the snapshot's at once.
+/// Returns the number of steps to skip. It is 0 for manually assigned node IDs that directly follow
+/// the snapshot's.
 fn steps(last: u64, nodes: impl Iterator<Item = u64>) -> u64 {
     nodes.filter(|node| *node > last).min().map_or(0, |first| (first - last - 1) / IDS_PER_STEP)
 }
@@ -89,7 +97,7 @@ mod tests {
             (None, 1, true),
             (Some(row(0, 0)), 0, true),
             (Some(row(1, 1)), 1, true),
-            // Replaced, and revoked.
+            // A replaced certificate, then revoked ones.
             (Some(row(2, 2)), 1, false),
             (Some(row(2, 1)), 1, false),
             (Some(row(2, 1)), 2, false),

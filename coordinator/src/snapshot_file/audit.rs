@@ -1,6 +1,8 @@
-//! The audit log in a snapshot: its closed segments as entries of the file, the rest in the state. Read
-//! forward: from the fleet's beginning every segment says where the one before it ended, and the last
-//! one must end where the state says.
+//! Verifies the audit log in a snapshot file.
+//!
+//! Closed segments are entries of the file, and the remaining audit entries are in the state. The
+//! hash chain is checked from the start: each segment records where the previous one ended, and the
+//! last must end at the position in the state.
 
 use std::io::Read;
 
@@ -10,24 +12,25 @@ use proto_types::FleetId;
 use super::reader::{damaged, unreadable};
 use super::{AUDIT, SnapshotFileError};
 
-/// Longest segment: what its form allows.
+/// Maximum size of a segment that the format allows.
 pub(super) const SEGMENT_BYTES_MAX: u64 = 2 << 20;
 
-/// Name of a segment's entry.
+/// Returns the archive entry name for a segment.
 pub(crate) fn entry_name(segment: u64) -> String {
     format!("{AUDIT}{segment:016x}")
 }
 
-/// What a snapshot holds of the audit log.
+/// Summary of the audit log in a snapshot.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AuditFound {
-    /// The last entry.
+    /// Position of the last entry.
     pub head: AuditHead,
-    /// Entries that are not in the file, because the coordinator that saved it lacked them.
+    /// Number of entries that are missing because the coordinator that saved the snapshot lacked
+    /// them.
     pub missing: u64,
 }
 
-/// Follows the log through a file.
+/// Verifies the audit log's hash chain across the segments of a file.
 #[derive(Debug)]
 pub(super) struct Follow {
     fleet: FleetId,
@@ -40,7 +43,7 @@ impl Follow {
         Self { fleet, at: AuditHead::first(fleet), missing: 0 }
     }
 
-    /// The next segment of the file, each of its entries through `each`.
+    /// Verifies the file's next segment, calling `each` for every entry.
     pub(super) fn segment(
         &mut self,
         name: &str,
@@ -55,7 +58,7 @@ impl Follow {
         match segment.previous.number.checked_sub(self.at.number) {
             Some(0) if segment.previous == self.at => {}
             Some(0) | None => return Err(bad("does not continue the previous segment".to_owned())),
-            // Whether it is the true one is for what follows to say.
+            // After a gap, only the rest of the chain can confirm that this segment is authentic.
             Some(gap) => self.missing += gap,
         }
         self.at = segment.previous;
@@ -65,10 +68,10 @@ impl Follow {
         Ok(())
     }
 
-    /// No more segments follow.
+    /// Checks that the chain ends at the position recorded in the state.
     pub(super) fn finish(mut self, state: &State) -> Result<AuditFound, SnapshotFileError> {
         let log = state.audit();
-        // Of a fleet that has no entry yet the state knows no hash.
+        // The state has no hash while the audit log is empty.
         let is_empty = log.head().number == 0;
         let base = if is_empty { AuditHead::first(self.fleet) } else { log.base() };
         match base.number.checked_sub(self.at.number) {
@@ -83,11 +86,11 @@ impl Follow {
     }
 }
 
-/// Hands the audit log of a snapshot that [`super::inspect`] has found good to `each`, oldest first,
-/// with their hashes.
+/// Calls `each` with every audit entry and its hash, oldest first. The snapshot must have passed
+/// [`super::inspect`].
 ///
 /// # Errors
-/// When the file cannot be read, or is not the one that was found good.
+/// Fails if the file cannot be read or differs from the one that was inspected.
 pub fn audit_entries(
     file: impl Read,
     state: &State,

@@ -1,4 +1,4 @@
-//! The audit log in a snapshot: recomputed, and what is not there is said.
+//! Tests for verifying the audit log in a snapshot and reporting missing entries.
 
 use std::sync::Arc;
 
@@ -10,7 +10,7 @@ use proto_types::{ClusterId, Level, LogIndex, LogTime};
 use super::tests::{Made, state};
 use super::*;
 
-/// A state with so many entries, and its closed segments.
+/// Returns a state with this many audit entries, and its closed segments.
 fn audited(entries: u64) -> (coordinator_core::State, Vec<Arc<coordinator_core::Segment>>) {
     let mut state = state();
     let mut segments = Vec::new();
@@ -55,7 +55,8 @@ fn audit_in_a_snapshot_is_recomputed_from_the_first_entry_to_the_last() {
     audit_entries(&whole[..], &found.state, |entry, _| numbers.push(entry.number)).unwrap();
     assert!(numbers.into_iter().eq(1..=2055));
 
-    // What the coordinator lacked is missing, and the rest still leads to the state.
+    // Segments that the coordinator lacked are reported as missing, and the rest still verifies
+    // against the state.
     for (there, missing) in [(vec![], 2048), (vec![entry(1)], 1024), (vec![entry(0)], 1024)] {
         let found = inspect(&made(&state, &there).file()[..]).unwrap();
         assert_eq!(found.summary.audit.missing, missing);
@@ -90,7 +91,7 @@ fn audit_in_a_snapshot_is_recomputed_from_the_first_entry_to_the_last() {
         assert_eq!(error.code(), Code::Damaged, "{what}");
         assert!(error.to_string().contains(part), "{what}: {error}");
     }
-    // Of another log of the same fleet.
+    // A segment from another log of the same fleet.
     let strange = (audit_entry_name(0), other_segments[0].encode());
     assert!(inspect(&made(&other, &[strange]).file()[..]).is_ok());
     let mut late = (*other_segments[0]).clone();

@@ -1,27 +1,28 @@
-//! Reading on behind damage: every entry of a file that can still be found, whatever is between them.
-//! What is read is checked by whoever takes it.
+//! Scans a damaged snapshot file for archive entries, resynchronizing at the next zstd frame after
+//! each damaged region. The caller verifies the entries' contents.
 
 use std::io::{self, BufRead, BufReader, Read, Seek, SeekFrom};
 
-/// How a zstd frame begins.
+/// The magic number at the start of a zstd frame.
 const MAGIC: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// In the byte behind that: the frame ends with a checksum.
+/// Flag in the frame header descriptor, which follows the magic number: the frame ends with a
+/// checksum.
 const HAS_CHECKSUM: u8 = 4;
 const CHECKSUM_BYTES: u64 = 4;
-/// A decoder notices damage at most so much behind it: a block's length.
+/// Maximum distance that the decoder reads past damage before it detects it, which is one block.
 const LOOKAHEAD_BYTES: u64 = 256 << 10;
-/// What a disk that cannot read gives up at one time.
+/// Number of bytes to skip after a disk read error.
 const SECTOR_BYTES: u64 = 4096;
 const BLOCK_BYTES: usize = 512;
 
-/// Hands every entry that can be found to `each`: its name, its length and what can be read of it,
-/// which may be less.
+/// Calls `each` for every entry that can be found, with its name, length and readable content. The
+/// content may be shorter than the length.
 pub(super) fn entries<E>(
     file: impl Read + Seek,
     mut each: impl FnMut(&str, u64, &mut dyn Read) -> Result<(), E>,
 ) -> Result<(), E> {
     let mut file = BufReader::with_capacity(1 << 20, file);
-    // A file begins with a frame, also where the bytes that say so are damaged.
+    // Assume a frame at offset 0, even if its magic number is damaged.
     let mut next = Some(0);
     while let Some(begin) = next {
         let mut descriptor = [0];
@@ -31,7 +32,8 @@ pub(super) fn entries<E>(
             break;
         }
         let has_checksum = descriptor[0] & HAS_CHECKSUM != 0;
-        // Without it: the decoder would answer a wrong one in place of the frame's last bytes.
+        // Clear the checksum flag. On a mismatch, the decoder would return an error instead of the
+        // frame's last bytes.
         let [a, b, c, d] = MAGIC;
         let head = [a, b, c, d, descriptor[0] & !HAS_CHECKSUM];
         let Ok(plain) = zstd::Decoder::with_buffer(head.chain(&mut file)) else { break };
@@ -49,10 +51,10 @@ pub(super) fn entries<E>(
     Ok(())
 }
 
-/// Where the next frame begins, from `at` on. What the disk does not give is passed over.
+/// Returns the offset of the first frame at or after `at`, skipping unreadable sectors.
 fn next_frame(file: &mut BufReader<impl Read + Seek>, mut at: u64) -> Option<u64> {
     file.seek(SeekFrom::Start(at)).ok()?;
-    // The last bytes of what was looked at: a frame may begin in them.
+    // Holds the tail of the previous buffer, because a magic number may span two buffers.
     let mut seen = Vec::new();
     loop {
         let piece = match file.fill_buf() {
@@ -78,7 +80,8 @@ fn next_frame(file: &mut BufReader<impl Read + Seek>, mut at: u64) -> Option<u64
     }
 }
 
-/// Entries begin at blocks. Where a header is damaged, the next one is looked for.
+/// Reads the entries of one frame. Entries start on tar block boundaries, so after a damaged header
+/// the following blocks are tried.
 fn entries_of_frame<E>(
     plain: &mut Plain<impl Read>,
     each: &mut impl FnMut(&str, u64, &mut dyn Read) -> Result<(), E>,
@@ -94,7 +97,7 @@ fn entries_of_frame<E>(
     Ok(())
 }
 
-/// Name and length of the entry that begins with this block, if it is a header of ours, and whole.
+/// Returns the entry's name and length if the block is an intact tar header for a regular file.
 fn entry_of(block: &[u8; BLOCK_BYTES]) -> Option<(String, u64)> {
     let header = tar::Header::from_byte_slice(block);
     let mut summed = header.clone();
@@ -105,7 +108,7 @@ fn entry_of(block: &[u8; BLOCK_BYTES]) -> Option<(String, u64)> {
     Some((name, header.entry_size().ok()?)).filter(|_| is_whole && is_file)
 }
 
-/// Ends where the frame cannot be read any more.
+/// A reader that reports end of file at the first error in a frame.
 struct Plain<R> {
     inner: R,
     is_broken: bool,

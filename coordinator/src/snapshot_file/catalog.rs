@@ -40,19 +40,20 @@ impl SnapshotCatalog {
         Ok(Self { merge, damaged })
     }
 
-    /// Damaged records that no intact record replaces.
+    /// Returns the damaged records that no intact record replaces.
     #[must_use]
     pub fn damaged(&self) -> &[RecordName] {
         &self.damaged
     }
 
-    /// The objects whose signed headers [`Self::merge_into`] needs.
+    /// Returns the objects whose signed headers [`Self::merge_into`] needs.
     #[must_use]
     pub fn objects(&self) -> Vec<(BundleId, LogIndex)> {
         self.merge.objects().into_iter().collect()
     }
 
-    /// Adds the newer backups. Returns the changes and the new encoded state, unless there are none.
+    /// Adds the newer backups to the snapshot. Returns the changes and the new encoded state, or
+    /// `None` if there are no changes.
     pub fn merge_into(
         &self,
         found: &mut Usable,

@@ -1,4 +1,5 @@
-//! Compressed bytes in many frames, one after the other: damage in one leaves the others readable.
+//! Writes zstd output as a sequence of independent frames, so that damage in one frame leaves the
+//! others readable.
 
 use std::io::{self, Write};
 
@@ -6,15 +7,16 @@ use super::guard::Guard;
 use zstd::stream::raw::{CParameter, Encoder, Operation};
 use zstd::stream::zio::Writer;
 
-/// Bundles are sealed and do not compress, nor do the ids and hashes in a state. Level 1 takes nearly twice as
-/// long, and a state of 100,000 points becomes 1 % smaller by it.
+/// The zstd compression level. Encrypted bundles do not compress, nor do the IDs and hashes in a
+/// state. Level 1 takes nearly twice as long and makes a state with 100,000 backups only 1%
+/// smaller.
 const LEVEL: i32 = -1;
 
-/// Compresses into anything; every frame with a checksum.
+/// A zstd writer that produces multiple frames, each with a checksum.
 pub(super) struct Frames<W: Write> {
-    /// Taken only between two frames and at the end.
+    /// Taken out only between frames and at the end.
     out: Option<Writer<Guard<W>, Encoder<'static>>>,
-    /// What the frame holds so far, not compressed.
+    /// Uncompressed size of the current frame.
     bytes: u64,
 }
 
@@ -25,12 +27,12 @@ impl<W: Write> Frames<W> {
         Ok(Self { out: Some(Writer::new(Guard::new(out), encoder)), bytes: 0 })
     }
 
-    /// How much the frame holds so far.
+    /// Returns the uncompressed size of the current frame.
     pub(super) const fn bytes(&self) -> u64 {
         self.bytes
     }
 
-    /// Ends the frame; what follows is in another.
+    /// Ends the current frame and starts a new one.
     pub(super) fn next(&mut self) -> io::Result<()> {
         if self.bytes == 0 {
             return Ok(());
@@ -42,13 +44,13 @@ impl<W: Write> Frames<W> {
         Ok(())
     }
 
-    /// Ends the frame, and writes the spare bytes that stand for all before.
+    /// Ends the current frame and writes the parity data for all output so far.
     pub(super) fn guard(&mut self) -> io::Result<()> {
         self.next()?;
         self.out.as_mut().ok_or_else(gone)?.writer_mut().close()
     }
 
-    /// Ends the last frame. Gives back what was written into.
+    /// Ends the last frame and returns the underlying writer.
     pub(super) fn finish(mut self) -> io::Result<W> {
         self.end().map(|(out, _)| out.into_inner())
     }
@@ -60,7 +62,7 @@ impl<W: Write> Frames<W> {
     }
 }
 
-/// After an error nothing more is written.
+/// Returns the error for writes after an earlier failure.
 fn gone() -> io::Error {
     io::Error::other("the writer stopped with an error")
 }
@@ -74,7 +76,7 @@ impl<W: Write> Write for Frames<W> {
 
     fn flush(&mut self) -> io::Result<()> {
         let out = self.out.as_mut().ok_or_else(gone)?;
-        // The encoder would begin a frame, only to have flushed it.
+        // Flushing the encoder would start an empty frame.
         if self.bytes == 0 { out.writer_mut().flush() } else { out.flush() }
     }
 }

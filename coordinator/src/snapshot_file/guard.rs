@@ -1,8 +1,9 @@
-//! Spare bytes in a snapshot, by which damage in one place is corrected: a flipped bit, a lost sector, up to
-//! some percent of a larger file.
+//! XOR parity data for snapshot files. It corrects damage in one place, such as a flipped bit, a
+//! lost sector or up to a few percent of a large file.
 //!
-//! The file is blocks of 16 KiB. Each has a checksum, and block `n` is in stripe `n % stripes`, which is the
-//! XOR of all its blocks. They stand in a zstd frame that readers skip, behind all that they cover:
+//! The file is divided into blocks of 16 KiB, each with a checksum. Block `n` belongs to stripe
+//! `n % stripes`, and a stripe is the XOR of its blocks. The checksums and stripes are stored in a
+//! skippable zstd frame after the data that they cover:
 //!
 //! ```text
 //! magic u32 = 0x184d2a57   length u32   signature[16]   covered u64   stripes u32
@@ -16,22 +17,22 @@ use std::io::{self, Read, Seek, SeekFrom, Write};
 use crc32c::{crc32c, crc32c_append};
 
 const BLOCK: usize = 16 << 10;
-/// Held in memory while a file is written: 16 MiB.
+/// Maximum number of stripes. They take 16 MiB of memory while a file is written.
 const STRIPES_MAX: usize = 1024;
-/// One stripe for so many blocks, as long as there are not more.
+/// Target number of blocks per stripe, until the maximum number of stripes is reached.
 const BLOCKS_PER_STRIPE: usize = 32;
 pub(super) const MAGIC: u32 = 0x184d_2a57;
 const SIGNATURE: &[u8; 16] = b"strongroom spare";
-/// Magic and length of the frame.
+/// Size of the frame's magic number and length fields.
 const FRAME_HEAD: u64 = 8;
 const HEAD: usize = SIGNATURE.len() + 8 + 4;
 
-/// Passes bytes on, and keeps what is needed to correct them.
+/// A writer that passes data through and computes its parity.
 pub(super) struct Guard<W> {
     out: W,
     covered: u64,
     sums: Vec<u32>,
-    /// Of the block that is not complete.
+    /// Running checksum of the current, incomplete block.
     sum: u32,
     stripes: Vec<Vec<u8>>,
     is_closed: bool,
@@ -60,7 +61,7 @@ impl<W: Write> Guard<W> {
         }
     }
 
-    /// Writes what was kept. What follows is not covered.
+    /// Writes the parity frame. Data written afterwards is not covered.
     pub(super) fn close(&mut self) -> io::Result<()> {
         if std::mem::replace(&mut self.is_closed, true) || self.covered == 0 {
             return Ok(());
@@ -70,7 +71,8 @@ impl<W: Write> Guard<W> {
         }
         let wanted = self.sums.len().div_ceil(BLOCKS_PER_STRIPE).next_power_of_two();
         let stripes = wanted.min(STRIPES_MAX);
-        // Stripes are folded: a number modulo the smaller power of two follows from that modulo the larger.
+        // Fold the stripes. Both counts are powers of two, so a block's index modulo the larger
+        // count determines its index modulo the smaller.
         for at in (stripes..self.stripes.len()).rev() {
             let more = self.stripes.pop().unwrap_or_default();
             xor(&mut self.stripes[at % stripes], &more);
@@ -83,7 +85,8 @@ impl<W: Write> Guard<W> {
         table.extend_from_slice(&crc32c(&table).to_le_bytes());
         let width = stripe_bytes(self.covered);
         let length = table.len() + self.stripes.len() * width + 4;
-        // Of terabytes the table alone would be longer than a frame can be: such a file has no spare bytes.
+        // For a file of many terabytes, the table alone would exceed the maximum frame length. Such
+        // a file gets no parity data.
         let Ok(length) = u32::try_from(length) else { return Ok(()) };
         self.out.write_all(&MAGIC.to_le_bytes())?;
         self.out.write_all(&length.to_le_bytes())?;
@@ -119,24 +122,24 @@ fn xor(into: &mut [u8], bytes: &[u8]) {
     into.iter_mut().zip(bytes).for_each(|(into, byte)| *into ^= byte);
 }
 
-/// Nothing is longer than what it stands for.
+/// Returns the length of a stripe, which is never longer than the covered data.
 fn stripe_bytes(covered: u64) -> usize {
     usize::try_from(covered).map_or(BLOCK, |covered| covered.min(BLOCK))
 }
 
-/// A file in which damage is corrected, as far as its spare bytes go.
+/// A reader that corrects damaged blocks as far as the file's parity data allows.
 pub(super) struct Mended<R> {
     inner: R,
     at: u64,
     blocks: BTreeMap<u64, Vec<u8>>,
 }
 
-/// What a file says of its blocks.
+/// The block checksums and stripe layout from the parity frame.
 struct Table {
     covered: u64,
     sums: Vec<u32>,
     stripes: u64,
-    /// Where the first of them begins.
+    /// File offset of the first stripe.
     offset: u64,
 }
 
@@ -159,11 +162,11 @@ impl<R: Read + Seek> Mended<R> {
         !self.blocks.is_empty()
     }
 
-    /// So many bytes from here, or as many as the disk gives.
+    /// Reads up to `length` bytes at `offset`, stopping at a read error.
     fn stretch(&mut self, offset: u64, length: usize) -> Vec<u8> {
         let mut bytes = Vec::with_capacity(length);
         if self.inner.seek(SeekFrom::Start(offset)).is_ok() {
-            // What cannot be read is missing, and so damaged.
+            // Unreadable bytes are left out, so the block counts as damaged.
             let _ = self.inner.by_ref().take(length as u64).read_to_end(&mut bytes);
         }
         bytes
@@ -171,7 +174,7 @@ impl<R: Read + Seek> Mended<R> {
 
     fn table(&mut self) -> Option<Table> {
         let end = self.inner.seek(SeekFrom::End(0)).ok()?;
-        // It stands near the end.
+        // Search backwards, because the table is near the end of the file.
         let mut from = end;
         while from > 0 {
             from = from.saturating_sub(BLOCK as u64);
@@ -208,7 +211,8 @@ impl<R: Read + Seek> Mended<R> {
         })
     }
 
-    /// The right bytes of wrong blocks, of each stripe where no more than one is wrong.
+    /// Reconstructs the damaged blocks. Only stripes with exactly one damaged block can be
+    /// repaired.
     fn correct(&mut self, table: &Table) -> BTreeMap<u64, Vec<u8>> {
         let mut wrong: BTreeMap<u64, Vec<u64>> = BTreeMap::new();
         for (block, sum) in (0..).zip(&table.sums) {
@@ -305,7 +309,7 @@ mod tests {
             }
             assert_eq!(file[..length], good);
         }
-        // A lost sector across two blocks, which are in two stripes.
+        // A lost sector that spans two blocks in different stripes.
         let (_, file) = guarded(70 * BLOCK + 5);
         let mut bad = file.clone();
         bad[3 * BLOCK - 2000..3 * BLOCK + 2000].fill(0);

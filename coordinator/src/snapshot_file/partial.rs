@@ -1,5 +1,5 @@
-//! What a damaged snapshot still holds: its state, without which nothing can be used, and every bundle
-//! that is whole. A good one holds all of it.
+//! Salvages the state and all intact bundles from a damaged snapshot. Nothing can be restored
+//! without the state.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read, Seek, SeekFrom};
@@ -17,30 +17,30 @@ use super::{
     VERSION_WITHOUT_AUDIT,
 };
 
-/// Longest `SHA256SUMS`: millions of bundles.
+/// Maximum size of `SHA256SUMS`, enough for millions of bundles.
 const SUMS_BYTES_MAX: u64 = 1 << 30;
 
-/// What of a snapshot can be restored.
+/// The restorable contents of an intact or damaged snapshot.
 #[derive(Debug)]
 pub struct Usable {
-    /// What it is of.
+    /// The snapshot's metadata.
     pub meta: Meta,
     /// The replicated state.
     pub state: State,
-    /// How much of what is in the state.
+    /// Object counts for the state.
     pub counts: Counts,
     /// Length of the encoded state in bytes.
     pub state_bytes: u64,
     /// SHA-256 of the encoded state.
     pub state_sha256: [u8; 32],
-    /// Bundles in the file, whole ones.
+    /// Number of intact bundles in the file.
     pub bundles: u64,
-    /// What is wrong with it; none of a good one.
+    /// The damage, or `None` if the snapshot is intact.
     pub damage: Option<Damage>,
 }
 
 impl Usable {
-    /// The points that need one of these bundles, as people name them.
+    /// Returns the IDs, such as `harbour@12`, of the backups that need any of these bundles.
     #[must_use]
     pub fn points_with(&self, bundles: &BTreeSet<BundleId>) -> Vec<String> {
         if bundles.is_empty() {
@@ -57,15 +57,16 @@ impl Usable {
     }
 }
 
-/// What is wrong with a snapshot of which something can be used.
+/// Describes the damage to a snapshot that is still partly restorable.
 #[derive(Debug)]
 pub struct Damage {
-    /// Bundles in the file that are whole.
+    /// The intact bundles in the file.
     pub whole: BTreeSet<BundleId>,
-    /// Bundles that points need, that were in the file when it was saved, and are not whole now.
+    /// Bundles that backups need and that the file originally included, but that are now damaged or
+    /// missing.
     pub lost: BTreeSet<BundleId>,
-    /// Whether the sums in the file say that the state is as its leader sent it. Of one that is cut short
-    /// nothing may say so.
+    /// Whether the file's checksums confirm that the state is what the leader sent. A truncated
+    /// file may have no checksum for it.
     pub state_is_proved: bool,
 }
 
@@ -83,22 +84,23 @@ impl From<Inspection> for Usable {
     }
 }
 
-/// What was found between the damage.
+/// The entries recovered from a damaged file.
 #[derive(Default)]
 struct Found {
     meta: Option<(Meta, [u8; 32])>,
     state: Option<(State, u64, [u8; 32])>,
     whole: BTreeSet<BundleId>,
-    /// As the leader computed them, if what is missing is no more than bundles' bytes.
+    /// The recomputed checksum list. It matches the leader's if only the contents of bundles are
+    /// damaged.
     rebuilt: Sums,
     sums: Option<String>,
     seal: Option<Seal>,
 }
 
-/// Looks for all that is whole in a file that [`super::inspect`] refused, or can be corrected.
+/// Recovers everything that is intact or correctable from a file that [`super::inspect`] rejected.
 ///
 /// # Errors
-/// When the state is damaged, or was before the file was saved: nothing can be used without it.
+/// Fails if the state is damaged, or was already damaged before the file was saved.
 pub fn salvage(file: impl Read + Seek) -> Result<Usable, SnapshotFileError> {
     let mut file = Mended::new(file);
     if file.has_corrected()
@@ -149,10 +151,8 @@ pub fn salvage(file: impl Read + Seek) -> Result<Usable, SnapshotFileError> {
     })
 }
 
-/// Hands the state and these bundles of a damaged snapshot to `each`, as [`super::entries`] does.
-///
-/// # Errors
-/// The first of `each`.
+/// Like [`super::entries`] for a damaged snapshot: calls `each` for the state and the given
+/// bundles, and stops at its first error.
 pub fn whole_entries<E>(
     file: impl Read + Seek,
     whole: &BTreeSet<BundleId>,
@@ -200,7 +200,7 @@ impl Found {
                     self.rebuilt.add(name, &sha256);
                     return;
                 };
-                // What it was when it was sent: its name.
+                // A bundle's name is its original checksum.
                 self.rebuilt.add(name, id.as_bytes());
                 if read.is_ok_and(|read| read == bytes) && sha256[..] == id.as_bytes()[..] {
                     self.whole.insert(id);
@@ -221,12 +221,13 @@ impl Found {
     }
 }
 
-/// Whether there were any, where `meta.json` does not say so. Nothing is called whole for want of a word.
+/// Infers whether the file included bundles when `meta.json` is damaged. Without a checksum list,
+/// assumes that it did, so that lost bundles are reported.
 fn has_bundles(sums: Option<&str>) -> bool {
     sums.is_none_or(|sums| sums.contains(&format!("  {BUNDLES}")))
 }
 
-/// What the state says of itself, where `meta.json` is damaged.
+/// Reconstructs the metadata from the state when `meta.json` is damaged.
 fn meta_of(state: &State, seal: Option<&Seal>, includes_bundles: bool) -> Option<Meta> {
     let fleet = state.fleet()?;
     let holders = state.bundles().flat_map(|(_, row)| &row.holders).map(|node| node.get());
@@ -249,7 +250,7 @@ fn meta_of(state: &State, seal: Option<&Seal>, includes_bundles: bool) -> Option
     })
 }
 
-/// The state is in the first frame, which says by a checksum of its own whether it is whole.
+/// Verifies the first zstd frame, which holds the state, against the frame's own checksum.
 fn first_frame_is_whole(file: &mut (impl Read + Seek)) -> bool {
     let read = file.seek(SeekFrom::Start(0)).and_then(|_| {
         let mut frame = zstd::Decoder::new(file)?.single_frame();
@@ -268,7 +269,7 @@ mod tests {
 
     const BUNDLES_MADE: usize = 5;
 
-    /// With bundles of 90 KiB that are like sealed ones.
+    /// Builds a snapshot with 90 KiB bundles that are incompressible, like encrypted ones.
     fn made() -> Vec<u8> {
         let mut made = Made::good();
         for number in 0..BUNDLES_MADE {
@@ -295,7 +296,8 @@ mod tests {
             let mut bad = good.clone();
             bad[at] ^= 0x55;
             assert_eq!(whole(&bad), BUNDLES_MADE, "byte {at} is corrected");
-            // In two places that is too much, and costs those two; a sector that was lost may lie in two more.
+            // Damage in two places may not be correctable and loses up to two bundles. A lost
+            // sector may span two bundles.
             let other = if at < good.len() / 2 { good.len() * 3 / 4 } else { 2048 };
             bad[other] ^= 0x55;
             assert!(whole(&bad) >= BUNDLES_MADE - 2, "bytes {at} and {other}");
@@ -318,7 +320,8 @@ mod tests {
         assert_eq!(whole(&good[..good.len() - 1]), BUNDLES_MADE);
     }
 
-    /// Whatever byte is wrong, also in the state: what is called proved is what was saved.
+    /// For any single damaged byte, including in the state, a state reported as verified equals the
+    /// saved one.
     #[test]
     fn nothing_that_is_damaged_is_called_proved() {
         let good = FROZEN[2];

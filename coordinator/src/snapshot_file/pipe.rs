@@ -1,19 +1,19 @@
-//! Bytes from one thread to another, in pieces, as a reader there.
+//! A bounded in-memory pipe that passes chunks of bytes from one thread to a reader on another.
 
 use std::io::{self, Read};
 use std::sync::mpsc::{Receiver, SyncSender, sync_channel};
 
-/// What is sent at one time.
+/// Size of one chunk.
 pub(super) const PIECE_BYTES: usize = 256 << 10;
 const PIECES_MAX: usize = 16;
 
-/// Both ends. The reader's end of file is when nobody sends any more.
+/// Creates a pipe. The reader gets end of file when all senders are dropped.
 pub(super) fn pipe() -> (SyncSender<Vec<u8>>, Arriving) {
     let (pieces, arriving) = sync_channel(PIECES_MAX);
     (pieces, Arriving { arriving, piece: Vec::new(), at: 0 })
 }
 
-/// The end that is read.
+/// The reading end of a pipe.
 pub(super) struct Arriving {
     arriving: Receiver<Vec<u8>>,
     piece: Vec<u8>,

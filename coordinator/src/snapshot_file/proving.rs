@@ -1,10 +1,10 @@
-//! A snapshot that is proved while it is written: its bytes go into the file and, at the same time,
-//! through the whole check of `inspect` on a thread of its own.
+//! Writes a snapshot file and verifies it concurrently, by passing a copy of the bytes to `inspect`
+//! on a separate thread.
 //!
-//! The sums that the leader seals are of what the check has read there, so that nothing is hashed twice. What
-//! was found good are those bytes. That the file holds them is what is left to prove: the check is a
-//! function of the file's bytes alone. They are read back and compared by length and CRC32C, which finds what a
-//! disk gets wrong; whoever changes them later finds the sums and the seal against him.
+//! The checksums that the leader confirms are compared with those that the verifier computed, so
+//! nothing is hashed twice. Verification depends only on the bytes, so it only remains to confirm
+//! that the file holds them. The file is read back and compared by length and CRC32C, which detects
+//! disk errors. Later modifications are detected by the checksums and the leader confirmation.
 
 use std::io::{self, Read, Write};
 use std::sync::mpsc::{Receiver, SyncSender, channel, sync_channel};
@@ -17,17 +17,18 @@ use super::{Seal, SnapshotFileError, Sums, Writer};
 
 type Checked = Receiver<Result<Summary, SnapshotFileError>>;
 
-/// Writes a snapshot into anything, and checks it meanwhile; whoever calls syncs and renames.
+/// Writes a snapshot while verifying it. The caller must sync and rename the file.
 pub struct ProvingWriter<W: Write> {
     writer: Writer<Copying<W>>,
-    /// How many entries were begun.
+    /// Number of entries started.
     entries: usize,
-    /// Of each entry that the check has read, the line for the file's sums.
+    /// Receives the `SHA256SUMS` line of each entry that the verifier has read.
     read: Receiver<String>,
     checked: Checked,
 }
 
-/// A file that is complete, while the check may still go on: what is done meanwhile costs no time.
+/// A completely written file whose verification may still be running, so that the caller can do
+/// other work in parallel.
 #[derive(Debug)]
 pub struct Written {
     bytes: u64,
@@ -35,40 +36,38 @@ pub struct Written {
     checked: Checked,
 }
 
-/// What a file holds if it reads back as it was written.
+/// The verified contents of a file, valid if the file reads back as it was written.
 #[derive(Debug)]
 pub struct Proof {
-    /// What the check found.
+    /// The result of the verification.
     pub summary: Summary,
-    /// Length of the file.
+    /// Length of the file in bytes.
     pub bytes: u64,
     crc32c: u32,
 }
 
 impl<W: Write> ProvingWriter<W> {
-    /// Begins a file.
-    ///
-    /// # Errors
-    /// When it cannot be written.
+    /// Starts a file and its verification thread.
     pub fn new(out: W) -> Result<Self, SnapshotFileError> {
         let (copies, arriving) = pipe();
         let (report, checked) = sync_channel(1);
         let (lines, read) = channel();
-        // Not the environment's: it thinks and nothing else, and what it finds does not depend on when.
+        // This bypasses `Env` because the thread only computes, and its result does not depend on
+        // timing.
         std::thread::spawn(move || {
             let found = inspect_and_tell(arriving, |line| {
-                // Nobody asks where writing failed.
+                // The receiver is gone if writing failed.
                 let _ = lines.send(line.to_owned());
             });
-            // Who waits for more lines hears that there are none.
+            // Unblocks a writer that is waiting for more lines.
             drop(lines);
             let (summary, state) = match found {
                 Ok(Inspection { summary, state }) => (Ok(summary), Some(state)),
                 Err(error) => (Err(error), None),
             };
-            // Nobody waits where writing failed.
+            // The receiver is gone if writing failed.
             let _ = report.send(summary);
-            // Millions of rows take their time, for which nobody needs to wait.
+            // Drop the state only after reporting, because freeing millions of rows is slow.
             drop(state);
         });
         let piece = Vec::with_capacity(PIECE_BYTES);
@@ -76,29 +75,23 @@ impl<W: Write> ProvingWriter<W> {
         Ok(Self { writer: Writer::new(out)?, entries: 0, read, checked })
     }
 
-    /// Begins an entry of so many bytes.
-    ///
-    /// # Errors
-    /// When the one before is not complete, or the file cannot be written.
+    /// Starts an entry of `bytes` bytes. Fails if the previous entry is incomplete.
     pub fn entry(&mut self, name: &str, bytes: u64) -> Result<(), SnapshotFileError> {
         self.entries += 1;
         self.writer.entry(name, bytes)
     }
 
-    /// The next bytes of the entry.
-    ///
-    /// # Errors
-    /// When there are more than were announced, or the file cannot be written.
+    /// Appends data to the current entry. Fails if it exceeds the declared length.
     pub fn data(&mut self, data: &[u8]) -> Result<(), SnapshotFileError> {
         self.writer.data(data)
     }
 
-    /// Ends the file with its sums and the leader's seal over them. Gives back what was written into, to be
-    /// synced and read back.
+    /// Appends the checksums and the leader confirmation. Returns the underlying writer, which the
+    /// caller must sync and read back.
     ///
     /// # Errors
-    /// When an entry is not complete, the check found something, the leader sealed other sums, or the file
-    /// cannot be written.
+    /// Fails if an entry is incomplete, verification fails, the leader confirmed different
+    /// checksums, or the file cannot be written.
     pub fn finish(mut self, seal: &Seal) -> Result<(W, Written), SnapshotFileError> {
         self.writer.flush()?;
         let mut sums = Sums::default();
@@ -113,32 +106,26 @@ impl<W: Write> ProvingWriter<W> {
         let mut copying = self.writer.finish(&sums, seal)?;
         copying.pass_on().map_err(|source| SnapshotFileError::Io { what: "write", source })?;
         let Copying { out, copies, bytes, crc32c, .. } = copying;
-        // The check's end of file.
+        // Signals end of file to the verifier.
         drop(copies);
         Ok((out, Written { bytes, crc32c, checked: self.checked }))
     }
 }
 
 impl Written {
-    /// As [`Proof::read_back`].
-    ///
-    /// # Errors
-    /// The same.
+    /// Like [`Proof::read_back`].
     pub fn read_back(&self, file: impl Read) -> Result<(), SnapshotFileError> {
         read_back(file, self.bytes, self.crc32c)
     }
 
-    /// Waits for the end of the check.
-    ///
-    /// # Errors
-    /// The first thing that keeps what was written from being a good snapshot.
+    /// Waits for the verification to finish and returns its result.
     pub fn checked(self) -> Result<Proof, SnapshotFileError> {
         let summary = ended(&self.checked)?;
         Ok(Proof { summary, bytes: self.bytes, crc32c: self.crc32c })
     }
 }
 
-/// What the check says at its end.
+/// Waits for the verification thread's result.
 fn ended(checked: &Checked) -> Result<Summary, SnapshotFileError> {
     let panicked = |_| SnapshotFileError::Io {
         what: "check",
@@ -148,10 +135,7 @@ fn ended(checked: &Checked) -> Result<Summary, SnapshotFileError> {
 }
 
 impl Proof {
-    /// Reads the file to its end, from wherever it lies now.
-    ///
-    /// # Errors
-    /// When it cannot be read, or is not what was written.
+    /// Reads `file` to its end and checks that its length and CRC32C match the written data.
     pub fn read_back(&self, file: impl Read) -> Result<(), SnapshotFileError> {
         read_back(file, self.bytes, self.crc32c)
     }
@@ -184,7 +168,7 @@ fn read_back(
     })
 }
 
-/// Sums up what goes by, and passes a copy on.
+/// A writer that computes a CRC32C and sends a copy of the data to the verifier.
 struct Copying<W> {
     out: W,
     copies: SyncSender<Vec<u8>>,
@@ -202,7 +186,7 @@ impl<W: Write> Copying<W> {
         self.crc32c = crc32c_append(self.crc32c, &piece);
         self.bytes += piece.len() as u64;
         self.out.write_all(&piece)?;
-        // A check that has ended has found something, and says so at the end.
+        // Sending fails only if the verifier stopped with an error, which is reported at the end.
         let _ = self.copies.send(piece);
         Ok(())
     }
@@ -259,7 +243,7 @@ mod tests {
         }
     }
 
-    /// The leader sealed it, and yet it is no state: the digests are right, and it is no good.
+    /// The leader confirmation and the checksums are valid, but the contents are not.
     #[test]
     fn what_inspect_would_refuse_is_refused_when_it_is_written() {
         let made = Made::good().with("bundles/something", b"else");

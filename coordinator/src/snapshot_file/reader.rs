@@ -1,5 +1,5 @@
-//! Reading a snapshot without any coordinator: every byte is hashed, the state decoded, the seal
-//! demanded.
+//! Reads and verifies a snapshot file offline: hashes every byte, decodes the state and requires
+//! the leader confirmation.
 
 use std::collections::BTreeSet;
 use std::io::{self, BufReader, Read};
@@ -17,60 +17,60 @@ use super::{
     VERSION_WITH_ALL_BUNDLES, VERSION_WITHOUT_AUDIT,
 };
 
-/// Longest `meta.json` and `seal.json`.
+/// Maximum size of `meta.json` and `seal.json`.
 pub(super) const TEXT_BYTES_MAX: u64 = 64 << 10;
 
-/// A good snapshot.
+/// A snapshot that passed verification.
 #[derive(Debug)]
 pub struct Inspection {
-    /// What it holds.
+    /// Summary of the contents.
     pub summary: Summary,
     /// The replicated state.
     pub state: State,
 }
 
-/// What a good snapshot holds.
+/// Summary of a verified snapshot.
 #[derive(Debug)]
 pub struct Summary {
-    /// What it is of.
+    /// The snapshot's metadata.
     pub meta: Meta,
-    /// That its leader led to the end.
+    /// Proof that the leader kept its leadership until the end.
     pub seal: Seal,
-    /// How much of what is in the state.
+    /// Object counts for the state.
     pub counts: Counts,
     /// Length of the encoded state in bytes.
     pub state_bytes: u64,
     /// SHA-256 of the encoded state.
     pub state_sha256: [u8; 32],
-    /// Bundles in the file.
+    /// Number of bundles in the file.
     pub bundles: u64,
-    /// Their bytes.
+    /// Total size of the bundles in bytes.
     pub bundle_bytes: u64,
-    /// Bundles that points need and that no coordinator had: those points cannot be restored, unless
-    /// the bytes are found elsewhere.
+    /// Number of bundles that backups need but that no coordinator had. Those backups cannot be
+    /// restored unless the bundles are found elsewhere.
     pub absent_bundles: u64,
-    /// The audit log, recomputed.
+    /// Summary of the verified audit log.
     pub audit: AuditFound,
-    /// Bytes of its closed segments; the rest of it is in the state.
+    /// Size of the audit log's closed segments in bytes. The rest of the log is in the state.
     pub audit_bytes: u64,
 }
 
-/// Rows of the state by kind.
+/// Number of rows in the state, by kind.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct Counts {
     /// Workload clusters.
     pub clusters: u64,
-    /// Recovery points.
+    /// Backups.
     pub points: u64,
-    /// Bundles that points need.
+    /// Bundles that backups need.
     pub bundles: u64,
-    /// Uploads under way.
+    /// Uploads in progress.
     pub uploads: u64,
-    /// Reads under way.
+    /// Reads in progress.
     pub reads: u64,
-    /// Findings that stand.
+    /// Open findings.
     pub findings: u64,
-    /// Coordinators admitted or removed since the fleet began.
+    /// Coordinators added or removed since the fleet was initialized.
     pub nodes: u64,
 }
 
@@ -91,7 +91,7 @@ impl Counts {
 pub(super) fn unreadable(error: io::Error) -> SnapshotFileError {
     match error.kind() {
         io::ErrorKind::UnexpectedEof => SnapshotFileError::CutShort,
-        // Of the decompressor, and not of the system.
+        // An error without an OS error code comes from the decompressor.
         _ if error.raw_os_error().is_none() => {
             damaged("the archive", format!("cannot be decompressed ({error})"))
         }
@@ -103,15 +103,12 @@ pub(super) fn damaged(entry: &str, what: impl Into<String>) -> SnapshotFileError
     SnapshotFileError::Damaged { entry: entry.to_owned(), what: what.into() }
 }
 
-/// Reads and checks a whole file.
-///
-/// # Errors
-/// The first thing that keeps it from being a good snapshot.
+/// Reads and verifies a whole snapshot file, returning the first problem as an error.
 pub fn inspect(file: impl Read) -> Result<Inspection, SnapshotFileError> {
     inspect_and_tell(file, |_| {})
 }
 
-/// As [`inspect`]; `tell` gets the line of each entry that `SHA256SUMS` has to cover, once it was read.
+/// Like [`inspect`], but calls `tell` with each entry's `SHA256SUMS` line after the entry is read.
 pub(super) fn inspect_and_tell(
     file: impl Read,
     mut tell: impl FnMut(&str),
@@ -121,7 +118,8 @@ pub(super) fn inspect_and_tell(
         Unpacked::new(BufReader::with_capacity(PIECE_BYTES, file)).map_err(unreadable)?;
     let mut archive = tar::Archive::new(unpacked);
     let mut check = Check::default();
-    // Raw: what would lengthen names or stretch files is no entry of ours.
+    // Raw mode disables tar extensions such as long names and sparse files, which snapshots never
+    // use.
     for entry in archive.entries().map_err(unreadable)?.raw(true) {
         let mut entry = entry.map_err(|error| match (error.kind(), check.meta.is_some()) {
             (io::ErrorKind::UnexpectedEof, _) => SnapshotFileError::CutShort,
@@ -139,12 +137,13 @@ pub(super) fn inspect_and_tell(
             tell(&check.sums.text()[told..]);
         }
     }
-    // The decoder checks the last frame only when it is read to its end.
+    // The decoder verifies the last frame's checksum only when it is read to the end.
     require_end(archive.into_inner())?;
     check.finish()
 }
 
-/// Behind an archive there are zeros alone. Whoever joined two files gets neither by chance.
+/// Checks that only zeros follow the archive, so that two concatenated snapshots are not mistaken
+/// for one.
 fn require_end(mut rest: impl Read) -> Result<(), SnapshotFileError> {
     let mut piece = vec![0; PIECE_BYTES];
     loop {
@@ -161,20 +160,18 @@ fn require_end(mut rest: impl Read) -> Result<(), SnapshotFileError> {
     }
 }
 
-/// One entry of a snapshot that [`inspect`] has found good: the state or a bundle.
+/// An entry of a snapshot that passed [`inspect`]: the state or a bundle.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Entry {
     /// The encoded state.
     State,
-    /// A bundle as it is stored.
+    /// A bundle in its stored form.
     Bundle(BundleId),
 }
 
-/// Hands the state and the bundles of a good snapshot to `each`, in the file's order, with their
-/// lengths. What was read is checked by whoever takes it: all of it is named by its SHA-256.
-///
-/// # Errors
-/// The first of `each`, or when the file cannot be read.
+/// Calls `each` with the length and content of the state and of every bundle, in file order, and
+/// stops at its first error. The consumer must verify the content, which is identified by its
+/// SHA-256.
 pub fn entries<E: From<SnapshotFileError>>(
     file: impl Read,
     mut each: impl FnMut(Entry, u64, &mut dyn Read) -> Result<(), E>,
@@ -198,8 +195,8 @@ pub fn entries<E: From<SnapshotFileError>>(
     Ok(())
 }
 
-/// The state and the bytes behind its end, read on a thread of its own while the rest of the file is
-/// unpacked and hashed.
+/// The thread that decodes the state while the rest of the file is decompressed and hashed. It
+/// returns the state and the number of trailing bytes.
 type Decoding = JoinHandle<Result<(State, u64), codec::DecodeError>>;
 
 #[derive(Default)]
@@ -268,7 +265,7 @@ impl Check {
         let (pieces, mut arriving) = pipe();
         self.decoding = Some(std::thread::spawn(move || {
             let state = codec::read_known_state(&mut arriving);
-            // To the end, whatever the decoder made of it: so that all of it can be sent.
+            // Drain the pipe even if decoding failed, so that the sender can send everything.
             let rest = io::copy(&mut arriving, &mut io::sink()).unwrap_or_default();
             state.map(|state| (state, rest))
         }));
@@ -280,7 +277,7 @@ impl Check {
                 break;
             }
             hash.update(&piece);
-            // A thread that panicked is found where its state is asked for.
+            // A panic in the thread is detected when it is joined.
             let _ = pieces.send(piece);
         }
         let sha256: [u8; 32] = hash.finalize();
@@ -290,13 +287,14 @@ impl Check {
         Ok(())
     }
 
-    /// Takes over the state; or says what of it is not known here.
+    /// Joins the decoding thread and stores the state. Returns the decode error if the state needs
+    /// a newer version.
     fn decoded(&mut self) -> Result<Option<codec::DecodeError>, SnapshotFileError> {
         let Some(decoding) = self.decoding.take() else { return Ok(None) };
         let decoded = decoding.join().map_err(|_| damaged(STATE, "is too large to read"))?;
         let (state, rest) = match decoded {
             Ok(decoded) => decoded,
-            // Damage may look like that: the sums tell.
+            // Damage can cause the same error. The checksums distinguish the two cases.
             Err(error) if error.code() == proto_types::Code::UnsupportedVersion => {
                 return Ok(Some(error));
             }
@@ -342,7 +340,7 @@ impl Check {
     }
 
     fn check_sums(&mut self, entry: &mut dyn Read) -> Result<(), SnapshotFileError> {
-        // Its error says more than that of a sum.
+        // Decode first, because a decode error is more informative than a checksum mismatch.
         let unknown = self.decoded()?;
         let limit = self.sums.text().len() as u64;
         if text(SUMS, entry, limit)? != self.sums.text().as_bytes() {
@@ -381,7 +379,7 @@ impl Check {
             if row.is_nowhere() {
                 absent_bundles += 1;
             }
-            // Before version 4 nothing was left out.
+            // Before version 4, no bundle could be omitted.
             if !row.is_nowhere() || meta.version <= VERSION_WITH_ALL_BUNDLES {
                 missing += 1;
             }
@@ -407,7 +405,7 @@ impl Check {
     }
 }
 
-/// What every version's `meta.json` begins with.
+/// The fields of `meta.json` that are needed to identify the format and version.
 #[derive(Deserialize)]
 struct Head {
     format: String,
@@ -438,7 +436,7 @@ fn text(name: &str, entry: &mut dyn Read, limit: u64) -> Result<Vec<u8>, Snapsho
     if text.len() as u64 > limit { Err(damaged(name, "is too long")) } else { Ok(text) }
 }
 
-/// Hashes what is read.
+/// A reader that computes the SHA-256 of the data read.
 pub(crate) struct Hashing<R> {
     inner: R,
     hash: Sha256,
@@ -449,7 +447,7 @@ impl<R: Read> Hashing<R> {
         Self { inner, hash: Sha256::new() }
     }
 
-    /// SHA-256 of all that was read.
+    /// Returns the SHA-256 of all data read.
     pub(crate) fn finalize(self) -> [u8; 32] {
         self.hash.finalize()
     }

@@ -1,4 +1,5 @@
-//! A good file is read back; anything less is none (invariant S1).
+//! Tests that a valid snapshot file reads back and that any damaged or incomplete file is rejected
+//! (invariant S1).
 
 use coordinator_core::{
     Command, InitFleet, LogContext, RecordHolders, RecoveryPublicKey, Request, State, Voters,
@@ -88,7 +89,7 @@ fn snapshot_file_with_the_state_of_a_newer_program_is_no_damaged_one() {
     made.entries[1].1[codec::STATE_MAGIC.len()] = 9;
     let error = refused(&Made::of(made.entries.clone()));
     assert_eq!((error.code(), error.is_damage()), (Code::UnsupportedVersion, false), "{error}");
-    // Unless its sums are of other bytes.
+    // If the checksums do not match, it is damage after all.
     let mut writer = Writer::new(Vec::new()).unwrap();
     for (name, bytes) in &made.entries {
         writer.entry(name, bytes.len() as u64).unwrap();
@@ -117,7 +118,7 @@ fn invariant_s1_every_truncation_and_every_flipped_byte_is_noticed() {
     let mut harmless = 0;
     for at in 0..file.len() {
         bad[at] ^= 0x10;
-        // Some bits of the compressor's own mean nothing: then nothing may be different.
+        // Some bits in the zstd framing are unused. Flipping them must not change the result.
         if let Ok(found) = inspect(&bad[..]) {
             harmless += 1;
             assert_eq!((found.summary.meta, found.state), (meta(), state()), "byte {at}");
@@ -128,8 +129,8 @@ fn invariant_s1_every_truncation_and_every_flipped_byte_is_noticed() {
     assert!(inspect(&bad[..]).is_ok() && harmless < 16, "{harmless}");
 }
 
-/// Behind the seal, which whoever writes a file can make himself: meta and state of nobody's making are
-/// refused or read, and never more. The same changes every time.
+/// Anyone who writes a file can compute its leader confirmation, so arbitrary metadata and state
+/// must be rejected or read without a panic. The mutations are deterministic.
 #[test]
 fn fuzz_snapshot_contents_under_a_seal_of_their_own() {
     let good = Made::good();
@@ -162,7 +163,7 @@ fn fuzz_snapshot_contents_under_a_seal_of_their_own() {
 
 #[test]
 fn invariant_s1_without_the_right_seal_it_is_no_snapshot() {
-    // A writer that never got the seal leaves nothing that counts.
+    // A writer without the matching leader confirmation produces no valid file.
     let good = Made::good();
     let mut writer = ProvingWriter::new(Vec::new()).unwrap();
     for (name, bytes) in &good.entries {
@@ -205,7 +206,7 @@ fn append<W: std::io::Write>(archive: &mut tar::Builder<W>, name: &str, bytes: &
     archive.append_data(&mut header, name, bytes).unwrap();
 }
 
-/// What makes a reader hold or hash without end is refused before it is read.
+/// Entry types that could cause unbounded buffering or hashing are rejected before they are read.
 #[test]
 fn snapshot_file_of_strange_entries_is_refused() {
     for kind in [
@@ -271,7 +272,8 @@ fn snapshot_of_a_future_level_is_a_version_error() {
     assert_eq!(refused(&Made::of(made.entries)).code(), Code::UnsupportedVersion);
 }
 
-/// Made by hand from `docs/formats-snapshot.md`, so that the page is right too; only added to.
+/// Fixtures built independently from `docs/formats-snapshot.md`, so that they also check that page.
+/// Add new ones, but never change existing ones.
 pub(super) const FROZEN: [&[u8]; 3] = [
     include_bytes!("../../tests/fixtures/v2.snapshot"),
     include_bytes!("../../tests/fixtures/v3.snapshot"),
@@ -298,7 +300,7 @@ fn snapshot_files_of_older_versions_are_read() {
     }
 }
 
-/// Bundles may be left out only where the file says that this can be, and only those that nobody had.
+/// Only bundles that no coordinator had may be omitted, and only if the format version allows it.
 #[test]
 fn snapshot_file_lacks_no_bundle_that_somebody_had() {
     let mut encoded = Vec::new();
@@ -314,7 +316,7 @@ fn snapshot_file_lacks_no_bundle_that_somebody_had() {
     assert_eq!((found.summary.bundles, found.summary.absent_bundles), (0, 4));
     let older = Meta { version: 3, ..meta.clone() };
     assert!(refused(&made(&older, &encoded)).to_string().contains("backups need 4 more"));
-    // The same rows, of which the first has a holder again.
+    // The same state, but the first bundle has a holder again.
     let mut held = state;
     let command = Command::RecordHolders(RecordHolders {
         node: NodeId::new(1),
@@ -331,7 +333,8 @@ fn snapshot_file_lacks_no_bundle_that_somebody_had() {
     assert!(refused(&made(&meta, &encoded)).to_string().contains("backups need 1 more"));
 }
 
-/// The limit of a restore, and no other: what `inspect` finds good comes back.
+/// `inspect` uses the same size limit as a restore, so every snapshot that it accepts can be
+/// restored.
 #[test]
 fn snapshot_file_with_more_state_than_can_be_restored_is_refused_as_that() {
     let most = coordinator_core::limits::RESTORE_BYTES_MAX;

@@ -1,5 +1,7 @@
-//! The archive out of its frames, one after the other. The one with the spare bytes, which zstd itself passes
-//! over, is checked too: no byte of a good file is wrong.
+//! Decompresses a snapshot's sequence of zstd frames.
+//!
+//! The parity frame, which zstd would skip, is also verified, so that every byte of the file is
+//! checked.
 
 use std::io::{self, BufRead, Read};
 
@@ -8,14 +10,15 @@ use zstd::stream::raw::{Decoder, InBuffer, Operation, OutBuffer};
 
 use super::guard;
 
-/// Reads what a file's frames hold.
+/// A reader for the decompressed contents of all frames in a file.
 pub(super) struct Unpacked<R> {
     file: R,
     decoder: Decoder<'static>,
-    /// How the frame began, as far as the decoder has not taken it yet.
+    /// The frame's magic number and how much of it the decoder has consumed, until it has consumed
+    /// all of it.
     head: Option<([u8; 4], usize)>,
     is_in_frame: bool,
-    /// Whether the decoder may hold more than there was room for.
+    /// Whether the decoder may hold output that did not fit in the last buffer.
     has_more: bool,
 }
 
@@ -24,7 +27,7 @@ impl<R: BufRead> Unpacked<R> {
         Ok(Self { file, decoder: Decoder::new()?, head: None, is_in_frame: false, has_more: false })
     }
 
-    /// Begins the next frame; false at the end of the file.
+    /// Starts the next frame. Returns `false` at the end of the file.
     fn next_frame(&mut self) -> io::Result<bool> {
         loop {
             if self.file.fill_buf()?.is_empty() {
@@ -41,7 +44,7 @@ impl<R: BufRead> Unpacked<R> {
         }
     }
 
-    /// Passes over the spare bytes, which end with their checksum.
+    /// Skips the parity frame and verifies its trailing checksum.
     fn spare(&mut self) -> io::Result<()> {
         let mut length = [0; 4];
         self.file.read_exact(&mut length)?;
@@ -75,7 +78,8 @@ impl<R: BufRead> Read for Unpacked<R> {
             }
             let mut out = OutBuffer::around(&mut *buffer);
             let left = match self.head {
-                // Before more is waited for: whoever sends it may wait for what this makes of the rest.
+                // Drain buffered output before blocking on input, because the sender may be waiting
+                // for the result of that output.
                 _ if std::mem::take(&mut self.has_more) => {
                     self.decoder.run(&mut InBuffer::around(&[]), &mut out)?
                 }
@@ -91,7 +95,7 @@ impl<R: BufRead> Read for Unpacked<R> {
                     let (is_end, mut input) = (piece.is_empty(), InBuffer::around(piece));
                     let left = self.decoder.run(&mut input, &mut out)?;
                     let taken = input.pos();
-                    // What was decoded before may still come out.
+                    // At the end of the input, the decoder may still return buffered output.
                     if is_end && out.pos() == 0 && left != 0 {
                         return Err(io::ErrorKind::UnexpectedEof.into());
                     }

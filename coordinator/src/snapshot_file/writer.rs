@@ -1,5 +1,5 @@
-//! Writing a snapshot, entry by entry, as its bytes arrive. Hashed is what can be read of it, by who
-//! reads it: see [`super::ProvingWriter`].
+//! Streams a snapshot archive entry by entry. Checksums are computed by the verifier that reads the
+//! output; see [`super::ProvingWriter`].
 
 use std::io::{self, Write};
 
@@ -8,13 +8,13 @@ use super::{SEAL, STATE, SUMS, Seal, SnapshotFileError, Sums};
 
 const BLOCK: u64 = 512;
 
-/// A frame that holds so much ends with its entry.
+/// Once a frame holds this many bytes, it ends with the current entry.
 const FRAME_BYTES: u64 = 64 << 10;
 
-/// Writes into anything; whoever calls syncs and renames.
+/// Writes a snapshot archive. The caller must sync and rename the file.
 pub(super) struct Writer<W: Write> {
     out: Frames<W>,
-    /// Name, bytes still to come, and all bytes, of the entry that is written.
+    /// The current entry's name, remaining bytes and total bytes.
     open: Option<(String, u64, u64)>,
 }
 
@@ -23,19 +23,12 @@ fn io(what: &'static str) -> impl FnOnce(io::Error) -> SnapshotFileError {
 }
 
 impl<W: Write> Writer<W> {
-    /// Begins a file.
-    ///
-    /// # Errors
-    /// When it cannot be written.
     pub(super) fn new(out: W) -> Result<Self, SnapshotFileError> {
         let out = Frames::new(out).map_err(io("begin"))?;
         Ok(Self { out, open: None })
     }
 
-    /// Begins an entry of so many bytes.
-    ///
-    /// # Errors
-    /// When the one before is not complete, or the file cannot be written.
+    /// Starts an entry of `bytes` bytes. Fails if the previous entry is incomplete.
     pub(super) fn entry(&mut self, name: &str, bytes: u64) -> Result<(), SnapshotFileError> {
         self.close()?;
         self.header(name, bytes)?;
@@ -43,10 +36,7 @@ impl<W: Write> Writer<W> {
         self.close_if_complete()
     }
 
-    /// The next bytes of the entry.
-    ///
-    /// # Errors
-    /// When there are more than were announced, or the file cannot be written.
+    /// Appends data to the current entry. Fails if it exceeds the declared length.
     pub(super) fn data(&mut self, data: &[u8]) -> Result<(), SnapshotFileError> {
         let Some((name, left, _)) = &mut self.open else {
             return Err(surplus("an entry without a header"));
@@ -60,20 +50,19 @@ impl<W: Write> Writer<W> {
         self.close_if_complete()
     }
 
-    /// Passes on all that was written: whoever reads it has every entry.
-    ///
-    /// # Errors
-    /// When the last one is not complete, or the file cannot be written.
+    /// Flushes the output, so that a reader sees every entry. Fails if the last entry is
+    /// incomplete.
     pub(super) fn flush(&mut self) -> Result<(), SnapshotFileError> {
         self.close()?;
         self.out.flush().map_err(io("write"))
     }
 
-    /// Ends the file with the sums of its entries and the leader's seal over them. Gives back what was
-    /// written into, to be synced.
+    /// Appends the parity data, the checksums and the leader confirmation. Returns the underlying
+    /// writer, which the caller must sync.
     ///
     /// # Errors
-    /// When an entry is not complete, the leader sealed other sums, or the file cannot be written.
+    /// Fails if an entry is incomplete, the leader confirmed different checksums, or the file
+    /// cannot be written.
     pub(super) fn finish(mut self, sums: &Sums, seal: &Seal) -> Result<W, SnapshotFileError> {
         self.close()?;
         self.out.guard().map_err(io("write"))?;
@@ -125,7 +114,8 @@ impl<W: Write> Writer<W> {
             None => Ok(()),
             Some((name, 0, bytes)) => {
                 self.pad(bytes)?;
-                // What is whole of a damaged file can be read without what is not.
+                // Start a new frame, so that intact entries of a damaged file can be read
+                // independently.
                 if self.out.bytes() >= FRAME_BYTES || name == STATE {
                     self.out.next().map_err(io("write"))?;
                 }

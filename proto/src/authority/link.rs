@@ -1,5 +1,7 @@
-//! Authorities that follow each other: their numbers, which stand in their names, and the links by which
-//! who knows an older root checks what is below a newer one.
+//! CA numbering and link certificates for CA rotation.
+//!
+//! Each CA's number is part of its name. A link is a cross-signed certificate with which a client
+//! that trusts an older root can verify certificates issued under a newer one.
 
 use proto_types::LogTime;
 use proto_types::env::Random;
@@ -14,16 +16,13 @@ use super::{
 use crate::error::ApiError;
 use crate::identity::SUFFIX;
 
-/// Before the authority's number, at the end of its name; the first one has none.
+/// Separator before the number at the end of a CA's name. The first CA has no number.
 const NUMBER: &str = " number ";
-/// Certificates of former roots, and links between them, that a chain still shows: of the last two.
+/// Maximum number of previous roots and links in a chain, which covers the last two roots.
 const OLDER_MAX: usize = 4;
 
 impl Root {
-    /// Certifies the key of the root that follows this one: its link (DER).
-    ///
-    /// # Errors
-    /// When it cannot be signed.
+    /// Cross-signs the successor root's key and returns the link certificate (DER).
     pub fn link(
         &self,
         successor: &Self,
@@ -44,12 +43,11 @@ impl Root {
 }
 
 impl Intermediate {
-    /// The same, shown also to who knows an older root only: with the link to its own, and `above`, which
-    /// stood above the coordinators' certificate before: its root first, and what led up to that. `link`
-    /// is empty where the root stayed.
+    /// Extends the chain so that clients that trust only an older root can verify it.
     ///
-    /// # Errors
-    /// Never of certificates that were made here.
+    /// `link` is the link to this CA's root, and is empty if the root has not changed. `above` is
+    /// the previous chain above the coordinators' CA certificate: its root, followed by the older
+    /// links and roots.
     pub fn linked(self, link: &[u8], above: &[Vec<u8>]) -> Result<Self, ApiError> {
         let (mut chain, known) = match link {
             [] => (self.chain, 1),
@@ -61,19 +59,15 @@ impl Intermediate {
         Self::new(chain, self.key)
     }
 
-    /// What stands above its own certificate: its root, and what leads up to that from older ones.
-    ///
-    /// # Errors
-    /// Never: the chain was read before.
+    /// Returns the chain above this CA's certificate: its root, followed by the older links and
+    /// roots. It cannot fail, because the chain was already parsed.
     pub fn above(&self) -> Result<Vec<Vec<u8>>, ApiError> {
         let chain = certificates_of(self.chain.as_bytes())?;
         Ok(chain.iter().skip(1).map(|der| der.to_vec()).collect())
     }
 
-    /// The roots (DER) that it can be checked by, its own first.
-    ///
-    /// # Errors
-    /// Never: the chain was read before.
+    /// Returns the roots (DER) that can verify this CA, starting with its own. It cannot fail,
+    /// because the chain was already parsed.
     pub fn roots(&self) -> Result<Vec<Vec<u8>>, ApiError> {
         let is_root =
             |der: &Vec<u8>| parse(der).is_ok_and(|parsed| parsed.verify_signature(None).is_ok());
@@ -81,7 +75,8 @@ impl Intermediate {
     }
 }
 
-/// Whether `link` is the key of the root `next`, certified by the root `former` (all DER).
+/// Returns `true` if `link` certifies the key of the root `next` and is signed by the root
+/// `former`. All three are DER.
 pub(crate) fn is_link(former: &[u8], link: &[u8], next: &[u8]) -> bool {
     let (Ok(former), Ok(link), Ok(next)) = (parse(former), parse(link), parse(next)) else {
         return false;
@@ -94,7 +89,8 @@ pub(crate) fn is_link(former: &[u8], link: &[u8], next: &[u8]) -> bool {
         && next.verify_signature(None).is_ok()
 }
 
-/// The name of an authority; the first one's is without a number, as it was before there were others.
+/// Appends the number to a CA's name. The first CA has none, for compatibility with names from
+/// before CA rotation existed.
 pub(super) fn numbered(name: String, number: u32) -> String {
     if number == 0 { name } else { format!("{name}{NUMBER}{number}") }
 }
@@ -103,7 +99,7 @@ fn common_name<'a>(name: &'a X509Name<'_>) -> &'a str {
     name.iter_common_name().next().and_then(|name| name.as_str().ok()).unwrap_or_default()
 }
 
-/// The number in an authority's name; 0 where there is none.
+/// Returns the number in a CA's name, or 0 if there is none.
 pub(super) fn number_in(name: &X509Name<'_>) -> u32 {
     let number = common_name(name).rsplit_once(NUMBER);
     number.and_then(|(_, number)| number.parse().ok()).unwrap_or(0)

@@ -1,15 +1,19 @@
-//! Coordinators that a client was told of: a fleet lives longer than the list in a config file.
-//! They stand in a file beside it, one `host:port` a line, and are asked after those of the config.
-//! It is a memory and no setting: whoever answers proves by its certificate that it is of the fleet,
-//! and where the file is lost or damaged, only the memory is.
+//! On-disk cache of discovered coordinator addresses, because a fleet outlives the address list in
+//! a config file.
+//!
+//! The cache is a file next to the config with one `host:port` per line. These addresses are tried
+//! after the configured ones. The cache is not trusted: every server must still prove with its
+//! certificate that it belongs to the fleet. If the file is lost or damaged, only the cached
+//! addresses are lost.
 
 use std::io;
 use std::path::Path;
 
-/// More than any fleet has: whoever tells of more is not believed.
+/// Maximum number of cached addresses, which is more than any fleet has. Further addresses are
+/// ignored.
 pub(super) const MAX: usize = 64;
 
-/// The addresses in the file; none where there is none that can be read.
+/// Returns the valid addresses in the file, or none if it cannot be read.
 pub(super) fn read(path: &Path) -> Vec<String> {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let is_address = |line: &&str| {
@@ -21,7 +25,7 @@ pub(super) fn read(path: &Path) -> Vec<String> {
     text.lines().map(str::trim).filter(is_address).take(MAX).map(str::to_owned).collect()
 }
 
-/// Puts these in the place of those that were there.
+/// Replaces the file's contents atomically.
 pub(super) fn write(path: &Path, addresses: &[String]) -> io::Result<()> {
     let text: String = addresses.iter().map(|address| format!("{address}\n")).collect();
     let mut partial = path.as_os_str().to_owned();

@@ -1,9 +1,11 @@
-//! Where a server is, as people write it: `HOST:PORT`. One check for every file, flag and message that has one. (What is
-//! replicated is checked by `apply` as it always was: all programs of a fleet have to judge it alike.)
+//! Validation of `HOST:PORT` addresses, shared by all config files, flags and messages.
+//!
+//! Replicated addresses keep their original check in `apply`, because coordinators of all versions
+//! must reach the same result.
 
 use std::net::{IpAddr, Ipv6Addr, SocketAddrV6};
 
-/// Text that is no address.
+/// The error for an invalid address.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 #[error("{text:?} is not a valid address{why}: use HOST:PORT, such as 10.0.0.1:7401 or [::1]:7401")]
 pub struct AddressError {
@@ -11,10 +13,7 @@ pub struct AddressError {
     why: &'static str,
 }
 
-/// Splits what a server may listen on: port 0 is one that is free.
-///
-/// # Errors
-/// When it is no `HOST:PORT`.
+/// Splits a `HOST:PORT` listen address. Port 0 is allowed and selects a free port.
 pub fn split_address(text: &str) -> Result<(&str, u16), AddressError> {
     let refused = |why| AddressError { text: text.to_owned(), why };
     if text.contains("://") {
@@ -36,10 +35,7 @@ pub fn split_address(text: &str) -> Result<(&str, u16), AddressError> {
     if is_host { Ok((host, port)) } else { Err(refused("")) }
 }
 
-/// Checks what somebody connects to.
-///
-/// # Errors
-/// When it is no `HOST:PORT`, or port 0.
+/// Validates a `HOST:PORT` address to connect to. Port 0 is rejected.
 pub fn check_address(text: &str) -> Result<(), AddressError> {
     match split_address(text)? {
         (_, 0) => Err(AddressError {
@@ -50,10 +46,8 @@ pub fn check_address(text: &str) -> Result<(), AddressError> {
     }
 }
 
-/// Checks what others are told to connect to.
-///
-/// # Errors
-/// As [`check_address`], and when it is every address of a host, as one may listen on.
+/// Validates an address that is advertised to other hosts. Like [`check_address`], but also rejects
+/// wildcard addresses such as `0.0.0.0`.
 pub fn check_advertised(text: &str) -> Result<(), AddressError> {
     check_address(text)?;
     let (host, _) = split_address(text)?;
@@ -107,7 +101,7 @@ mod tests {
         for listen in ["0.0.0.0:7401", "[::]:0", "127.0.0.1:0"] {
             assert!(split_address(listen).is_ok(), "{listen}");
         }
-        // On its own host that works.
+        // Connecting to the wildcard address works on the same host.
         assert_eq!(check_address("0.0.0.0:7401"), Ok(()));
     }
 }

@@ -1,30 +1,31 @@
-//! The signed statement that lets an admin in where none is left to do it: the fleet's recovery key
-//! vouches for a token.
+//! The signed statement with which the fleet's recovery key authorizes an admin token when no admin
+//! is left.
 
 use crate::succession::verify;
 use crate::{FleetId, SigningPublicKey};
 
 const DOMAIN: &[u8] = b"strongroom admin admission v1\0";
 
-/// "Whoever redeems this token becomes an admin of the fleet." Signed by the fleet's recovery key.
+/// States that the holder of a token may become an admin. It is signed by the fleet's recovery key.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct AdminAdmission {
-    /// The fleet.
+    /// The fleet's ID.
     pub fleet: FleetId,
     /// Hash of the token.
     pub token: [u8; 32],
-    /// What the admin is called.
+    /// The admin's name.
     pub name: String,
 }
 
 impl AdminAdmission {
-    /// What the signature covers: domain, then all fields in order; only the last has no fixed length.
+    /// Returns the signed bytes: the domain separator, then all fields in order. Only the last
+    /// field has a variable length.
     #[must_use]
     pub fn signing_input(&self) -> Vec<u8> {
         [DOMAIN, self.fleet.as_bytes(), &self.token, self.name.as_bytes()].concat()
     }
 
-    /// Whether `signer` signed exactly this.
+    /// Returns `true` if `signature` is a valid signature of this statement by `signer`.
     #[must_use]
     pub fn is_signed_by(&self, signer: &SigningPublicKey, signature: &[u8; 64]) -> bool {
         verify(signer, &self.signing_input(), signature)

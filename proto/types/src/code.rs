@@ -1,5 +1,7 @@
-//! The stable error codes. One per kind of failure a person or program can act on; printed with
-//! every error, carried over gRPC as `ErrorInfo.reason`, never renamed.
+//! Stable error codes, one for each kind of failure that a user or program can act on.
+//!
+//! A code is printed with every error and sent over gRPC as `ErrorInfo.reason`. Codes are never
+//! renamed.
 
 use std::fmt;
 use std::str::FromStr;
@@ -9,35 +11,35 @@ macro_rules! codes {
         $(#[doc = $meaning:literal])+
         $variant:ident = $text:literal, retry $retry:literal, exit $exit:literal, $remedy:literal;
     )*) => {
-        /// What went wrong, as a stable word.
+        /// A stable identifier for a kind of failure.
         #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
         pub enum Code { $( $(#[doc = $meaning])+ $variant, )* }
 
         impl Code {
             /// All codes, for documentation and tests.
             pub const ALL: &'static [Code] = &[ $( Code::$variant, )* ];
-            /// The stable text.
+            /// Returns the code's stable name.
             #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $( Code::$variant => $text, )* }
             }
-            /// Whether the same request may succeed later without anybody changing anything.
+            /// Returns `true` if the same request may succeed later without any intervention.
             #[must_use]
             pub const fn is_retryable(self) -> bool {
                 match self { $( Code::$variant => $retry, )* }
             }
-            /// The exit code of the command line program.
+            /// Returns the CLI's exit code.
             #[must_use]
             pub const fn exit_code(self) -> u8 {
                 match self { $( Code::$variant => $exit, )* }
             }
-            /// What is so, for people.
+            /// Returns a human-readable description.
             #[must_use]
             pub const fn meaning(self) -> &'static str {
-                // Each line of a comment begins with a space.
+                // Each doc comment line starts with a space.
                 match self { $( Code::$variant => concat!($($meaning),+).trim_ascii(), )* }
             }
-            /// What helps, whatever it is about. The sentence of an error may know better.
+            /// Returns general advice for this code. An error's own message may be more specific.
             #[must_use]
             pub const fn remedy(self) -> &'static str {
                 match self { $( Code::$variant => $remedy, )* }
@@ -52,9 +54,9 @@ macro_rules! codes {
     };
 }
 
-// Exit codes: 1 internal, 2 usage or config, 3 not reachable or busy (try again), 4 refused,
-// 5 not found, 6 damaged or not proved, 7 wrong key, 8 conflict at the target, 9 out of resources.
-// A comment is the meaning that people read.
+// Exit codes: 1 internal, 2 usage or config, 3 unreachable or busy (try again), 4 rejected, 5 not
+// found, 6 damaged or unverified, 7 wrong key, 8 conflict at the target, 9 out of resources. Each
+// entry's doc comment is the description shown to users.
 codes! {
     /// An unexpected internal error occurred.
     Internal = "INTERNAL", retry false, exit 1,

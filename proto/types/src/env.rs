@@ -1,22 +1,24 @@
-//! What a program may not take from the air: time and randomness. Handed in, so that a
-//! simulation decides both. The operating system's are here; simulated ones live in the tests.
+//! Injectable sources of time and randomness, so that a simulation can control both.
+//!
+//! This module has the operating system implementations. The simulated ones are in the tests.
 
 use crate::LogTime;
 
-/// Wall-clock time and elapsed time.
+/// A source of wall-clock and monotonic time.
 pub trait Clock: Send + Sync + 'static {
-    /// Wall-clock time.
+    /// Returns the wall-clock time.
     fn now(&self) -> LogTime;
-    /// Milliseconds of a clock that never jumps; only differences mean anything.
+    /// Returns the monotonic time in milliseconds. Only differences between readings are
+    /// meaningful.
     fn elapsed_millis(&self) -> u64;
 }
 
-/// Cryptographically strong random bytes.
+/// A source of cryptographically secure random bytes.
 pub trait Random: Send + Sync + 'static {
-    /// Fills the buffer.
+    /// Fills the buffer with random bytes.
     fn fill(&self, buffer: &mut [u8]);
 
-    /// A random number.
+    /// Returns a random number.
     fn next_u64(&self) -> u64 {
         let mut bytes = [0; 8];
         self.fill(&mut bytes);
@@ -41,13 +43,13 @@ impl Clock for SystemClock {
     }
 }
 
-/// The operating system's random generator.
+/// The operating system's random number generator.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct SystemRandom;
 
 impl Random for SystemRandom {
     fn fill(&self, buffer: &mut [u8]) {
-        // Without randomness nothing can be sealed; there is no way to go on.
+        // Nothing can be encrypted without randomness, so this failure is unrecoverable.
         getrandom::fill(buffer).expect("the operating system gives random bytes");
     }
 }

@@ -1,7 +1,7 @@
-//! Text as people's programs save it.
+//! Decodes text files in the encodings that common editors and shells produce.
 
-/// The text of a file that somebody may have saved with another program than this: UTF-8, with the mark
-/// in front that Windows puts there or without it, or UTF-16. `None` where it is no text.
+/// Decodes UTF-8 with or without a byte order mark, or UTF-16 with one. Returns `None` if the bytes
+/// are not valid text.
 #[must_use]
 pub fn file_text(bytes: &[u8]) -> Option<String> {
     match bytes {
@@ -14,7 +14,7 @@ pub fn file_text(bytes: &[u8]) -> Option<String> {
 
 fn utf16(bytes: &[u8], unit: fn([u8; 2]) -> u16) -> Option<String> {
     let (units, rest) = bytes.as_chunks::<2>();
-    // Reserved at once, so that no reallocation leaves a copy of a key behind.
+    // Reserve the full capacity up front, so that no reallocation leaves a copy of a key in memory.
     let mut text = String::with_capacity(3 * units.len());
     for c in char::decode_utf16(units.iter().copied().map(unit)) {
         text.push(c.ok()?);

@@ -1,20 +1,21 @@
-//! Kinds of findings: what people may have to know, how bad it is, and what helps. Whoever tells people something makes
-//! the finding from an entry of a table (`finding_kinds!`). The page of findings and `strongroom explain` are made of
-//! the same entries.
+//! Finding kinds, with their severity, description and remedy.
+//!
+//! Every finding is created from an entry in a `finding_kinds!` table. The findings reference page
+//! and `strongroom explain` are generated from the same entries.
 
-/// How bad a finding is.
+/// The severity of a finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Severity {
-    /// Good to know.
+    /// Informational only.
     Info,
-    /// Something to do soon.
+    /// Needs attention soon.
     Warning,
     /// A restore would fail, or data is at risk.
     Critical,
 }
 
 impl Severity {
-    /// The word for people, metrics and JSON.
+    /// Returns the name used in output, metrics and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -25,19 +26,19 @@ impl Severity {
     }
 }
 
-/// How a finding ends.
+/// How a finding is cleared.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum FindingEnd {
-    /// With its cause. Cleared before, it comes back.
+    /// Clears automatically when its cause is gone. If it is cleared earlier, it is raised again.
     ByItself,
-    /// When a person clears it: only people know whether it is dealt with.
+    /// Must be cleared manually, because only a user can know whether it has been handled.
     ByPerson,
-    /// With its cause, or when a person clears it and so says that it is meant to be as it is.
+    /// Clears when its cause is gone, or when a user clears it to accept the condition.
     Either,
 }
 
 impl FindingEnd {
-    /// The word in JSON.
+    /// Returns the name used in JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -48,32 +49,34 @@ impl FindingEnd {
     }
 }
 
-/// An entry of the tables of findings.
+/// The definition of one kind of finding.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct FindingKind {
-    /// Its stable word, by which alerts and people name it.
+    /// The stable name that alerts and users refer to.
     pub name: &'static str,
-    /// How bad it is.
+    /// The default severity.
     pub severity: Severity,
-    /// Where it is more or less than that: how bad, and when.
+    /// Other possible severities, each with the condition under which it applies.
     pub otherwise: &'static [(Severity, &'static str)],
-    /// How it ends.
+    /// How the finding is cleared.
     pub end: FindingEnd,
-    /// What is so, in the first sentence, and what that means for what is backed up.
+    /// The description. The first sentence states the condition, and the rest its effect on
+    /// backups.
     pub meaning: &'static str,
-    /// What to do. A single finding may say it more exactly.
+    /// The suggested fix. An individual finding may give a more specific one.
     pub remedy: &'static str,
 }
 
 impl FindingKind {
-    /// Whether a finding of this kind can be so bad.
+    /// Returns `true` if a finding of this kind can have this severity.
     #[must_use]
     pub fn can_be(&self, severity: Severity) -> bool {
         severity == self.severity || self.otherwise.iter().any(|(other, _)| *other == severity)
     }
 }
 
-/// A table of findings, the most pressing first: constants, and `ALL` of them. An entry's comment is its meaning:
+/// Defines a constant for each finding kind, and `ALL` as a list of them. List the most urgent
+/// kinds first. An entry's doc comment becomes its description:
 ///
 /// ```
 /// proto_types::finding_kinds! {
@@ -97,7 +100,7 @@ macro_rules! finding_kinds {
                 severity: $crate::Severity::$severity,
                 otherwise: &[$(($crate::Severity::$other, $when)),*],
                 end: $crate::FindingEnd::$end,
-                // Each line of a comment begins with a space.
+                // Each doc comment line starts with a space.
                 meaning: concat!($($meaning),+).trim_ascii(),
                 remedy: $remedy,
             };

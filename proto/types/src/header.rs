@@ -1,13 +1,15 @@
-//! The clear header of a bundle file: who sealed it, for whom, under which keys.
-//! Coordinators read it, verify its signature and compare its key ids (invariant B4); nothing in
-//! it is secret. The layout is written to the byte in `docs/formats.md`.
+//! The plaintext header of a bundle file, which identifies its signer, fleet, cluster and keys.
+//!
+//! Coordinators read the header, verify its signature and compare its key IDs (invariant B4). It
+//! contains no secrets. `docs/formats.md` specifies the exact layout.
 //!
 //! ```text
 //! file    = lead body trailer
 //! lead    = "strgroom" version:u16 kind:u8 0:u8 0:u32      16 bytes; hashed as part of the body
 //! trailer = header signature[64] header_len:u32 "SRTRAIL1"
 //! ```
-//! The header stands at the end so that a file of any size is written in one pass.
+//!
+//! The header is at the end so that a file of any size can be written in one pass.
 
 use ed25519_dalek::{Signature, VerifyingKey};
 
@@ -16,40 +18,41 @@ use crate::{
     Sequence, SigningPublicKey,
 };
 
-/// AES-256-GCM blobs under HKDF-SHA-256 keys, HMAC-SHA-256 blob ids, Ed25519 signatures.
+/// The cipher suite with AES-256-GCM blobs, HKDF-SHA-256 key derivation, HMAC-SHA-256 blob IDs and
+/// Ed25519 signatures.
 pub const SUITE_AES256GCM_HKDF_SHA256: u16 = 1;
 /// First bytes of every bundle file.
 pub const LEAD_MAGIC: [u8; 8] = *b"strgroom";
-/// Length of the lead.
+/// Length of the lead, the fixed prefix of a bundle file.
 pub const LEAD_BYTES: usize = 16;
 /// Last bytes of every bundle file.
 pub const TRAILER_MAGIC: [u8; 8] = *b"SRTRAIL1";
-/// A header names at most this many DEKs, so that a commit stays under 4 KiB: at one DEK in 30
-/// days this is over seven years.
+/// Maximum number of data key (DEK) IDs in a header, which keeps a commit under 4 KiB. With a new
+/// data key every 30 days, this lasts over seven years.
 pub const MAX_DEK_IDS: usize = 96;
-/// Longest trailer: reading this many bytes from the end of a file always suffices.
+/// Maximum length of the trailer. Reading this many bytes from the end of a file is always enough.
 pub const MAX_TRAILER_BYTES: usize = FIXED_BYTES + MAX_DEK_IDS * DekId::LEN + 64 + 4 + 8;
 
 const FIXED_BYTES: usize = 2 + 2 + 1 + 1 + 16 + 16 + 4 + 8 + 8 + 8 + 8 + 4 + 32 * 5 + 4 + 2;
 const SIGNING_DOMAIN: &[u8] = b"strongroom bundle header v1\0";
 
-/// Version of a bundle file's format. This program reads all of them.
+/// The format version of a bundle file. This release reads all of them.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BundleFormat {
-    /// The first.
+    /// The original format.
     #[default]
     V1,
-    /// Secrets may be padded to powers of two. Written for config bundles only.
+    /// Secrets may be padded to powers of two. Used only for config bundles.
     V2,
-    /// What is base64 in a secret may stand as the bytes that it means. Written for config bundles only.
+    /// Base64 values in a secret may be stored decoded. Used only for config bundles.
     V3,
 }
 
 impl BundleFormat {
-    /// The newest there is.
+    /// The newest format.
     pub const NEWEST: Self = Self::V3;
 
-    /// The newest that every member of a fleet reads.
+    /// Returns the newest format that every member of a fleet at this feature level can read.
     #[must_use]
     pub fn of_level(level: Level) -> Self {
         match level.get() {
@@ -58,7 +61,7 @@ impl BundleFormat {
             _ => Self::V3,
         }
     }
-    /// The number in the file.
+    /// Returns the version number stored in the file.
     #[must_use]
     pub const fn number(self) -> u16 {
         match self {
@@ -78,21 +81,22 @@ impl BundleFormat {
     }
 }
 
-/// What a bundle file holds.
+/// The type of a bundle's contents.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum BundleKind {
-    /// Sealed items.
+    /// Encrypted items.
     Config,
-    /// The keyring and the sources' secrets, under a content key of its own.
+    /// The keyring and the sources' secrets, encrypted with a dedicated content key.
     Key,
-    /// The sealed list of items, full or delta.
+    /// The encrypted list of items, either full or a delta.
     Manifest,
-    /// The content key of one key bundle, wrapped under the KEK and to the recovery key.
+    /// The content key of one key bundle, wrapped with the cluster key (KEK) and with the recovery
+    /// key.
     Wraps,
 }
 
 impl BundleKind {
-    /// The byte in the file.
+    /// Returns the byte stored in the file.
     #[must_use]
     pub const fn to_byte(self) -> u8 {
         match self {
@@ -102,7 +106,7 @@ impl BundleKind {
             Self::Wraps => 4,
         }
     }
-    /// The kind of a byte, if there is one.
+    /// Returns the kind that a byte encodes, if any.
     #[must_use]
     pub const fn from_byte(byte: u8) -> Option<Self> {
         match byte {
@@ -113,7 +117,7 @@ impl BundleKind {
             _ => None,
         }
     }
-    /// The word for people, metrics and JSON.
+    /// Returns the name used in output, metrics and JSON.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -125,66 +129,69 @@ impl BundleKind {
     }
 }
 
-/// The clear header. Unused ids are zero.
+/// A bundle's plaintext header. Unused IDs are zero.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct ClearHeader {
     /// Version of the file's format.
     pub format: BundleFormat,
-    /// What the file holds.
+    /// The type of the contents.
     pub kind: BundleKind,
     /// Cryptographic suite.
     pub suite: u16,
-    /// The fleet it was sealed for.
+    /// The fleet that the bundle belongs to.
     pub fleet: FleetId,
-    /// The cluster it was sealed for.
+    /// The cluster that the bundle belongs to.
     pub cluster: ClusterId,
-    /// Counts how often the chain of keys was broken and begun anew.
+    /// Number of times that the cluster's chain of keys was broken and restarted.
     pub lineage: u32,
-    /// The recovery point it was sealed for.
+    /// The backup that the bundle was created for.
     pub sequence: Sequence,
     /// The agent's epoch.
     pub epoch: Epoch,
-    /// The agent's clock; information only.
+    /// Creation time according to the agent's clock. Informational only.
     pub created: LogTime,
-    /// Bytes before the header, lead included.
+    /// Number of bytes before the header, including the lead.
     pub body_bytes: u64,
-    /// Number of sealed blobs in the body.
+    /// Number of encrypted blobs in the body.
     pub blob_count: u32,
     /// SHA-256 of the bytes before the header.
     pub body_sha256: [u8; 32],
-    /// Who signed: the cluster's signing key.
+    /// The cluster's public signing key.
     pub signer: SigningPublicKey,
-    /// Manifest: the manifest before. Key: the key bundle before. Wraps: the key bundle they open.
+    /// For a manifest or key bundle, the previous one. For wrapped keys, the key bundle that they
+    /// decrypt.
     pub predecessor: BundleId,
-    /// Manifest: the full manifest that a delta is against; zero when full.
+    /// For a delta manifest, the full manifest that it is based on. Zero for a full manifest.
     pub base: BundleId,
-    /// Key and wraps: fingerprint of the recovery key that the second wrap is sealed to.
+    /// For key bundles and wrapped keys, the fingerprint of the recovery key used for the second
+    /// wrapped key.
     pub recovery_key: KeyFingerprint,
-    /// Key and wraps: generation of the KEK of the first wrap.
+    /// For key bundles and wrapped keys, the generation of the cluster key used for the first
+    /// wrapped key.
     pub kek_generation: Generation,
-    /// Config and manifest: the DEKs its blobs are sealed under. Key: the DEKs it holds. Sorted,
-    /// no duplicates.
+    /// For config bundles and manifests, the data keys that encrypt the blobs. For key bundles, the
+    /// data keys that they contain. Sorted, without duplicates.
     pub dek_ids: Vec<DekId>,
 }
 
-/// Why bytes are no valid bundle header.
+/// An error in parsing or verifying a bundle header.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum HeaderError {
-    /// The file is shorter than its own header says, or than any bundle.
+    /// The file is shorter than its header specifies, or than the smallest possible bundle.
     #[error("the bundle is truncated: found {have} bytes, but at least {need} are needed")]
     Truncated {
-        /// Bytes that are there.
+        /// Number of bytes present.
         have: u64,
-        /// Bytes that are needed.
+        /// Number of bytes required.
         need: u64,
     },
-    /// The first or last bytes are not a bundle's.
+    /// The magic bytes at the start or end are wrong.
     #[error("not a strongroom bundle: the {place} bytes are wrong")]
     NotABundle {
         /// "first" or "last".
         place: &'static str,
     },
-    /// Written by a newer program.
+    /// The bundle was written by a newer release.
     #[error(
         "bundle format version {found} is newer than this build supports ({}): use a newer \
          strongroom",
@@ -194,53 +201,54 @@ pub enum HeaderError {
         /// The version found.
         found: u16,
     },
-    /// A suite this program does not know.
+    /// The cipher suite is unknown to this release.
     #[error("unsupported cipher suite {found}: use a newer strongroom")]
     UnsupportedSuite {
         /// The suite found.
         found: u16,
     },
-    /// A field holds what no writer writes.
+    /// A field has an invalid value.
     #[error("the bundle's header field {field} is not valid")]
     Field {
         /// The field's name in `docs/formats.md`.
         field: &'static str,
     },
-    /// The signature does not fit header and signer.
+    /// The signature is not valid for the header and signer.
     #[error("the bundle's signature does not match its header")]
     BadSignature,
-    /// Signed, but by somebody else.
+    /// The header names a different signer.
     #[error("the bundle is signed by {found}, not by the cluster's key {expected}")]
     WrongSigner {
         /// Fingerprint of the signer in the header.
         found: KeyFingerprint,
-        /// Fingerprint of the key it should be.
+        /// Fingerprint of the expected key.
         expected: KeyFingerprint,
     },
-    /// The body is not the one the header was signed for.
+    /// The body does not match the checksum in the signed header.
     #[error("the bundle's contents do not match the signed checksum")]
     BodyMismatch,
 }
 
 impl HeaderError {
-    /// Whether the bytes say that they are of a newer program.
+    /// Returns `true` if the error indicates a bundle from a newer release.
     #[must_use]
     pub const fn is_newer(&self) -> bool {
         matches!(self, Self::UnsupportedVersion { found: 1.. } | Self::UnsupportedSuite { .. })
     }
 }
 
-/// What an Ed25519 signature of a header covers.
+/// Returns the bytes that a header's Ed25519 signature covers.
 #[must_use]
 pub fn header_signing_input(header: &[u8]) -> Vec<u8> {
     [SIGNING_DOMAIN, header].concat()
 }
 
 impl ClearHeader {
-    /// The header's bytes, as signed.
+    /// Encodes the header as it is signed.
     ///
     /// # Panics
-    /// When it names more than [`MAX_DEK_IDS`] DEKs, which a caller must refuse before.
+    /// Panics if there are more than [`MAX_DEK_IDS`] data key IDs. The caller must reject that
+    /// earlier.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.dek_ids.len() <= MAX_DEK_IDS, "too many DEK ids for a header");
@@ -271,10 +279,11 @@ impl ClearHeader {
         out
     }
 
-    /// Reads a header; every byte must be accounted for.
+    /// Decodes a header.
     ///
     /// # Errors
-    /// When it is cut short, newer than this program, or holds a value no writer writes.
+    /// Fails if it is truncated, has trailing bytes, comes from a newer release, or has an invalid
+    /// field.
     pub fn decode(bytes: &[u8]) -> Result<Self, HeaderError> {
         let mut reader = Reader { bytes, at: 0 };
         let format = BundleFormat::from_number(u16::from_le_bytes(reader.take()?))?;
@@ -328,7 +337,7 @@ impl ClearHeader {
     }
 }
 
-/// A header with the signature over it, as it travels in a commit.
+/// A header and its signature, as sent in a commit.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SignedHeader {
     header: ClearHeader,
@@ -337,17 +346,15 @@ pub struct SignedHeader {
 }
 
 impl SignedHeader {
-    /// Puts header and signature together, as a sealer does.
+    /// Combines a header with its signature.
     #[must_use]
     pub fn new(header: ClearHeader, signature: [u8; 64]) -> Self {
         let bytes = header.encode();
         Self { header, bytes, signature }
     }
 
-    /// Reads header bytes and a signature that travelled apart from their file.
-    ///
-    /// # Errors
-    /// When the header is not valid or the signature is not 64 bytes. Does not verify.
+    /// Parses header bytes and a 64-byte signature that were sent separately from their file. Does
+    /// not verify the signature.
     pub fn from_parts(header: &[u8], signature: &[u8]) -> Result<Self, HeaderError> {
         Ok(Self {
             header: ClearHeader::decode(header)?,
@@ -358,11 +365,10 @@ impl SignedHeader {
         })
     }
 
-    /// Reads the trailer at the end of a file. `tail` is the end of the file, at least
-    /// [`MAX_TRAILER_BYTES`] of it or all; `file_bytes` its whole length.
+    /// Parses the trailer at the end of a file. Does not verify the signature.
     ///
-    /// # Errors
-    /// When the file is cut short or its trailer is not valid. Does not verify the signature.
+    /// `tail` is the last [`MAX_TRAILER_BYTES`] or more of the file, or the whole file.
+    /// `file_bytes` is the file's total length.
     pub fn from_tail(tail: &[u8], file_bytes: u64) -> Result<Self, HeaderError> {
         let smallest = FIXED_BYTES + 64 + 4 + 8;
         let truncated =
@@ -390,55 +396,53 @@ impl SignedHeader {
         Ok(signed)
     }
 
-    /// Reads the trailer of a whole file. Where it has none that is known here, its lead says whether it is newer.
-    ///
-    /// # Errors
-    /// As [`Self::from_tail`].
+    /// Like [`Self::from_tail`], for a whole file. If the trailer is not recognized, the lead is
+    /// checked for a newer format version.
     pub fn of_file(file: &[u8]) -> Result<Self, HeaderError> {
         let newer = || BundleKind::from_lead(file).err().filter(HeaderError::is_newer);
         Self::from_tail(file, file.len() as u64).map_err(|error| newer().unwrap_or(error))
     }
 
-    /// The whole trailer of a file.
+    /// Encodes the file's trailer.
     #[must_use]
     pub fn to_trailer(&self) -> Vec<u8> {
         let len = u32::try_from(self.bytes.len()).expect("a header is short");
         [&self.bytes[..], &self.signature, &len.to_le_bytes(), &TRAILER_MAGIC].concat()
     }
 
-    /// Length of the trailer.
+    /// Returns the length of the trailer.
     #[must_use]
     pub fn trailer_bytes(&self) -> u64 {
         (self.bytes.len() + 64 + 4 + 8) as u64
     }
 
-    /// Length of the whole file.
+    /// Returns the length of the whole file.
     #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.header.body_bytes + self.trailer_bytes()
     }
 
-    /// The header.
+    /// Returns the parsed header.
     #[must_use]
     pub const fn header(&self) -> &ClearHeader {
         &self.header
     }
-    /// The header's bytes, as signed.
+    /// Returns the header's bytes as they were signed.
     #[must_use]
     pub fn header_bytes(&self) -> &[u8] {
         &self.bytes
     }
-    /// The signature.
+    /// Returns the signature.
     #[must_use]
     pub const fn signature(&self) -> &[u8; 64] {
         &self.signature
     }
 
-    /// Checks that `signer` signed this header. Pure, so `apply` may do it.
+    /// Verifies that `signer` signed this header. It is deterministic, so `apply` may call it.
     ///
     /// # Errors
-    /// [`HeaderError::WrongSigner`] when another key is named, [`HeaderError::BadSignature`] when
-    /// the signature does not fit.
+    /// Returns [`HeaderError::WrongSigner`] if the header names another key, or
+    /// [`HeaderError::BadSignature`] if the signature is invalid.
     pub fn verify(&self, signer: &SigningPublicKey) -> Result<(), HeaderError> {
         if self.header.signer != *signer {
             return Err(HeaderError::WrongSigner {
@@ -448,7 +452,8 @@ impl SignedHeader {
         }
         let key =
             VerifyingKey::from_bytes(signer.as_bytes()).map_err(|_| HeaderError::BadSignature)?;
-        // Strict: rejects small-order keys and non-canonical encodings, so that all replicas agree.
+        // Strict verification rejects small-order keys and non-canonical encodings, so that all
+        // replicas agree.
         key.verify_strict(
             &header_signing_input(&self.bytes),
             &Signature::from_bytes(&self.signature),
@@ -457,9 +462,9 @@ impl SignedHeader {
     }
 }
 
-/// The first 16 bytes of a bundle file.
+/// Encoding of the lead, the first 16 bytes of a bundle file.
 impl BundleKind {
-    /// The lead of a file of this kind.
+    /// Returns the lead for a file of this kind.
     #[must_use]
     pub fn lead(self, format: BundleFormat) -> [u8; LEAD_BYTES] {
         let mut lead = [0; LEAD_BYTES];
@@ -468,10 +473,7 @@ impl BundleKind {
         lead[10] = self.to_byte();
         lead
     }
-    /// Reads a lead.
-    ///
-    /// # Errors
-    /// When it is no lead of a version this program reads.
+    /// Parses a lead. Fails if it is invalid or its version is unsupported.
     pub fn from_lead(lead: &[u8]) -> Result<(Self, BundleFormat), HeaderError> {
         let lead: &[u8; LEAD_BYTES] = lead
             .get(..LEAD_BYTES)

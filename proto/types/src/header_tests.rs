@@ -1,3 +1,5 @@
+//! Tests for encoding, parsing and verifying bundle headers.
+
 use ed25519_dalek::{Signer, SigningKey};
 
 use super::*;
@@ -48,7 +50,7 @@ fn header_round_trips() {
     assert_eq!(again.file_bytes(), file_bytes);
 }
 
-/// Invariant K3: no bit of header or signature can change unnoticed.
+/// Invariant K3: a change to any bit of the header or signature is detected.
 #[test]
 fn invariant_k3_every_flipped_bit_of_a_trailer_is_noticed() {
     let tail = signed().to_trailer();

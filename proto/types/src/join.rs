@@ -1,4 +1,5 @@
-//! What a coordinator and whoever makes a join token must compute alike.
+//! Hashes of join and enrollment tokens, which the coordinator and the token's creator must compute
+//! identically.
 
 use crate::Sha256;
 
@@ -7,13 +8,15 @@ use crate::FleetId;
 const DOMAIN: &[u8] = b"strongroom join token v1\0";
 const ENROL_DOMAIN: &[u8] = b"strongroom enrolment token v1\0";
 
-/// What the fleet keeps of a join token: SHA-256 over a domain, the fleet's id and the secret.
+/// Returns the hash under which the fleet stores a join token: SHA-256 over a domain separator, the
+/// fleet ID and the secret.
 #[must_use]
 pub fn join_token_hash(fleet: FleetId, secret: &[u8; 32]) -> [u8; 32] {
     Sha256::digest_parts(&[DOMAIN, fleet.as_bytes(), secret])
 }
 
-/// What the fleet keeps of an enrolment token: as of a join token, under a domain of its own.
+/// Returns the hash under which the fleet stores an enrollment token. It is computed like a join
+/// token's, with a different domain separator.
 #[must_use]
 pub fn enrol_token_hash(fleet: FleetId, secret: &[u8; 32]) -> [u8; 32] {
     Sha256::digest_parts(&[ENROL_DOMAIN, fleet.as_bytes(), secret])

@@ -1,6 +1,7 @@
-//! The words every part of strongroom shares: ids, units, error codes, kinds of findings, the clear
-//! header of a bundle and the environment (clock, randomness) that is handed in. No tonic, no prost,
-//! no tokio.
+//! Basic types shared by all strongroom crates: IDs, units, error codes, finding kinds, the
+//! plaintext bundle header, and the injectable clock and randomness.
+//!
+//! This crate does not depend on tonic, prost or tokio.
 
 mod address;
 mod admission;
@@ -17,8 +18,8 @@ mod statement;
 mod succession;
 mod units;
 
-/// Bytes of all bundles that come in the commit of their point, in the log: with the rest of the
-/// commit under 16 KiB (decision 0018). Larger points are uploaded.
+/// Maximum total size of the bundles that are inlined in a backup's commit and stored in the Raft
+/// log. It keeps the whole commit under 16 KiB (decision 0018). Larger backups are uploaded.
 pub const CARRIED_BYTES_MAX: u64 = 11 << 10;
 
 pub use address::{AddressError, check_address, check_advertised, split_address};

@@ -1,28 +1,28 @@
-//! How people name a recovery point: `CLUSTER@SEQUENCE`, for example `prod-eu@12`.
+//! Backup IDs of the form `CLUSTER@SEQUENCE`, such as `prod-eu@12`.
 
 use std::fmt;
 use std::str::FromStr;
 
 use crate::Sequence;
 
-/// The name of one recovery point in a fleet.
+/// Identifies one backup in a fleet.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct PointName {
     /// The cluster's name.
     pub cluster: String,
-    /// The point's number within the cluster.
+    /// The backup's number within the cluster.
     pub sequence: Sequence,
 }
 
-/// Why a text names no recovery point, or no cluster.
+/// The error for an invalid backup ID or cluster name.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum PointNameError {
-    /// No `@` or no number behind it.
+    /// The `@` or the number after it is missing.
     #[error(
         "{0:?} is not a backup ID: expected CLUSTER@NUMBER, as shown by `strongroom backup list`"
     )]
     NotAPoint(String),
-    /// Cluster names are restricted so that they fit into DNS names of certificates.
+    /// Cluster names are restricted so that they are valid in the DNS names of certificates.
     #[error(
         "{0:?} is not a cluster name: use 1 to 63 lower-case letters, digits and hyphens, \
          beginning and ending with a letter or digit"
@@ -30,10 +30,7 @@ pub enum PointNameError {
     NotAClusterName(String),
 }
 
-/// Checks that `name` can name a cluster (an RFC 1123 label).
-///
-/// # Errors
-/// When it is empty, too long or has other characters.
+/// Checks that `name` is a valid cluster name (an RFC 1123 label).
 pub fn check_cluster_name(name: &str) -> Result<(), PointNameError> {
     let inner = |c: char| c.is_ascii_lowercase() || c.is_ascii_digit();
     let good = !name.is_empty()

@@ -1,40 +1,42 @@
-//! SHA-256 of what is stored and sent: bundles, states, snapshots, the audit log. By ring, which comes with
-//! TLS: where a processor has no instructions for it, it takes half of the time that `sha2` does. Keys and
-//! what agents read are hashed by `sha2`, which wipes what it held; of secrets only one-time tokens come here.
+//! SHA-256 for stored and transmitted data: bundles, states, snapshots and the audit log.
+//!
+//! This uses ring, which TLS already requires and which is twice as fast as `sha2` on CPUs without
+//! SHA instructions. Keys and the data that agents read are hashed with `sha2` instead, because it
+//! zeroes its state. The only secrets hashed here are one-time tokens.
 
 use ring::digest::{Context, SHA256};
 
-/// A hash under way.
+/// An incremental SHA-256 hasher.
 #[derive(Clone)]
 pub struct Sha256(Context);
 
 impl Sha256 {
-    /// Of nothing yet.
+    /// Creates an empty hasher.
     #[must_use]
     pub fn new() -> Self {
         Self(Context::new(&SHA256))
     }
 
-    /// Takes in more bytes.
+    /// Adds bytes to the hash.
     pub fn update(&mut self, bytes: impl AsRef<[u8]>) {
         self.0.update(bytes.as_ref());
     }
 
-    /// The hash of all of them.
+    /// Returns the digest.
     #[must_use]
     pub fn finalize(self) -> [u8; 32] {
         let digest = self.0.finish();
-        // SHA-256 has 32 bytes.
+        // A SHA-256 digest is always 32 bytes long.
         std::array::from_fn(|at| digest.as_ref()[at])
     }
 
-    /// The hash of these bytes.
+    /// Returns the digest of `bytes`.
     #[must_use]
     pub fn digest(bytes: impl AsRef<[u8]>) -> [u8; 32] {
         Self::digest_parts(&[bytes.as_ref()])
     }
 
-    /// The hash of these bytes, one part after the other.
+    /// Returns the digest of the concatenated parts.
     #[must_use]
     pub fn digest_parts(parts: &[&[u8]]) -> [u8; 32] {
         let mut hash = Self::new();

@@ -1,5 +1,5 @@
-//! The signed statement by which an agent commits a point equal to its predecessor: it names the
-//! manifest and the key bundle that still hold, and no file is stored.
+//! The signed statement with which an agent commits a backup that is identical to the previous one.
+//! It refers to the existing manifest and key bundle, so no file is stored.
 
 use ed25519_dalek::{Signature, VerifyingKey};
 
@@ -7,29 +7,30 @@ use crate::{BundleId, ClusterId, Epoch, FleetId, LogTime, Sequence, SigningPubli
 
 const SIGNING_DOMAIN: &[u8] = b"strongroom point statement v1\0";
 
-/// "At this time the cluster still equals that manifest."
+/// States that a cluster still matches an existing manifest at a given time.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct PointStatement {
-    /// The fleet.
+    /// The fleet's ID.
     pub fleet: FleetId,
-    /// The cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// The lineage of keys.
+    /// The cluster's key lineage.
     pub lineage: u32,
-    /// The new point.
+    /// The new backup's number.
     pub sequence: Sequence,
     /// The agent's epoch.
     pub epoch: Epoch,
-    /// When the agent looked, by its clock.
+    /// Time at which the agent read the sources, according to its clock.
     pub taken: LogTime,
-    /// The manifest that still holds.
+    /// The manifest that is still current.
     pub manifest: BundleId,
-    /// The key bundle that still opens it.
+    /// The key bundle that decrypts the manifest.
     pub key_bundle: BundleId,
 }
 
 impl PointStatement {
-    /// What the signature covers: domain, then all fields in order, integers little-endian.
+    /// Returns the signed bytes: the domain separator, then all fields in order, with integers in
+    /// little-endian.
     #[must_use]
     pub fn signing_input(&self) -> Vec<u8> {
         [
@@ -46,7 +47,8 @@ impl PointStatement {
         .concat()
     }
 
-    /// Whether `signer` signed exactly this. Pure, so `apply` may ask.
+    /// Returns `true` if `signature` is a valid signature of this statement by `signer`. It is
+    /// deterministic, so `apply` may call it.
     #[must_use]
     pub fn is_signed_by(&self, signer: &SigningPublicKey, signature: &[u8; 64]) -> bool {
         VerifyingKey::from_bytes(signer.as_bytes()).is_ok_and(|key| {

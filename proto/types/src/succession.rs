@@ -1,5 +1,5 @@
-//! Two signed statements about keys that follow others: the fleet's recovery key names its
-//! successor, and a cluster's signing key says that a new lineage is its own.
+//! Signed statements for key rotation: the fleet's recovery key names its successor, and a
+//! cluster's signing key claims a new lineage.
 
 use ed25519_dalek::{Signature, VerifyingKey};
 
@@ -8,49 +8,51 @@ use crate::{ClusterId, FleetId, KeyFingerprint, SigningPublicKey};
 const RECOVERY_DOMAIN: &[u8] = b"strongroom recovery succession v1\0";
 const LINEAGE_DOMAIN: &[u8] = b"strongroom key lineage v1\0";
 
-/// "From now on this is the fleet's recovery key." Signed by the one before.
+/// States that a new key is the fleet's recovery key. It is signed by the previous recovery key.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct RecoverySuccession {
-    /// The fleet.
+    /// The fleet's ID.
     pub fleet: FleetId,
-    /// The key that is followed.
+    /// Fingerprint of the previous key.
     pub former: KeyFingerprint,
-    /// X25519 half of the one that follows.
+    /// The new key's X25519 public key.
     pub hpke: [u8; 32],
-    /// Ed25519 half of the one that follows.
+    /// The new key's Ed25519 public key.
     pub signing: [u8; 32],
 }
 
 impl RecoverySuccession {
-    /// What the signature covers: domain, then all fields in order.
+    /// Returns the signed bytes: the domain separator, then all fields in order.
     #[must_use]
     pub fn signing_input(&self) -> Vec<u8> {
         [RECOVERY_DOMAIN, self.fleet.as_bytes(), self.former.as_bytes(), &self.hpke, &self.signing]
             .concat()
     }
 
-    /// Whether `signer` signed exactly this. Pure, so `apply` may ask.
+    /// Returns `true` if `signature` is a valid signature of this statement by `signer`. It is
+    /// deterministic, so `apply` may call it.
     #[must_use]
     pub fn is_signed_by(&self, signer: &SigningPublicKey, signature: &[u8; 64]) -> bool {
         verify(signer, &self.signing_input(), signature)
     }
 }
 
-/// "The cluster's chain of keys begins anew, and I sign it." Signed by the key that it names.
+/// States that a cluster starts a new key lineage. It is signed by the signing key that it names.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct LineageStatement {
-    /// The fleet.
+    /// The fleet's ID.
     pub fleet: FleetId,
-    /// The cluster.
+    /// The cluster's ID.
     pub cluster: ClusterId,
-    /// The lineage that begins.
+    /// The new lineage's number.
     pub lineage: u32,
-    /// The key that signs from here on.
+    /// The signing key for the new lineage.
     pub signing_key: SigningPublicKey,
 }
 
 impl LineageStatement {
-    /// What the signature covers: domain, then all fields in order, integers little-endian.
+    /// Returns the signed bytes: the domain separator, then all fields in order, with integers in
+    /// little-endian.
     #[must_use]
     pub fn signing_input(&self) -> Vec<u8> {
         [
@@ -63,7 +65,8 @@ impl LineageStatement {
         .concat()
     }
 
-    /// Whether `signer` signed exactly this. Pure, so `apply` may ask.
+    /// Returns `true` if `signature` is a valid signature of this statement by `signer`. It is
+    /// deterministic, so `apply` may call it.
     #[must_use]
     pub fn is_signed_by(&self, signer: &SigningPublicKey, signature: &[u8; 64]) -> bool {
         verify(signer, &self.signing_input(), signature)

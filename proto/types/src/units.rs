@@ -1,11 +1,11 @@
-//! Units that must not be mixed up.
+//! Newtypes for log time, feature levels and byte counts, and a helper for formatting counts.
 
 use std::fmt;
 
 use serde::{Deserialize, Serialize};
 
-/// Milliseconds since the Unix epoch, as stamped into log entries by the leader. The largest one
-/// seen is part of the replicated state, so it never runs backwards.
+/// Milliseconds since the Unix epoch, as recorded in log entries by the leader. The replicated
+/// state keeps the largest value seen, so log time never goes backwards.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -21,34 +21,35 @@ impl LogTime {
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
-    /// Milliseconds since the Unix epoch.
+    /// Returns the milliseconds since the Unix epoch.
     #[must_use]
     pub const fn as_millis(self) -> u64 {
         self.0
     }
-    /// This time and `millis` more.
+    /// Adds `millis`, saturating on overflow.
     #[must_use]
     pub const fn plus_millis(self, millis: u64) -> Self {
         Self(self.0.saturating_add(millis))
     }
-    /// Milliseconds from `earlier` to this, zero if it is later.
+    /// Returns the milliseconds since `earlier`, or 0 if `earlier` is later.
     #[must_use]
     pub const fn millis_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
 }
 
-/// What a program can apply, decode and answer, as one number: it grows by one with a release that
-/// adds something the one before could not read. A fleet has an active level, and every data
-/// directory the level a program needs to use it.
+/// A feature level, which determines the commands, encodings and requests that a release supports.
+///
+/// It increases by one with each release that adds something that the previous release cannot read.
+/// A fleet has an active level, and each data directory records the level required to use it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Serialize, Deserialize)]
 #[serde(transparent)]
 pub struct Level(u16);
 
 impl Level {
-    /// The first there was, and the lowest that this program still works with.
+    /// The first level, and the lowest that this release supports.
     pub const OLDEST: Self = Self(1);
-    /// The highest that this program can do.
+    /// The highest level that this release supports.
     pub const NEWEST: Self = Self(8);
 
     /// Wraps a number.
@@ -56,7 +57,7 @@ impl Level {
     pub const fn new(number: u16) -> Self {
         Self(number)
     }
-    /// The number.
+    /// Returns the number.
     #[must_use]
     pub const fn get(self) -> u16 {
         self.0
@@ -75,7 +76,7 @@ impl fmt::Display for Level {
     }
 }
 
-/// A number of bytes; prints in binary units.
+/// A number of bytes, displayed in binary units.
 #[derive(
     Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash, Default, Serialize, Deserialize,
 )]
@@ -88,7 +89,7 @@ impl ByteCount {
     pub const fn new(bytes: u64) -> Self {
         Self(bytes)
     }
-    /// The number of bytes.
+    /// Returns the number of bytes.
     #[must_use]
     pub const fn get(self) -> u64 {
         self.0
@@ -101,7 +102,8 @@ impl fmt::Display for ByteCount {
         if self.0 < 1024 {
             return write!(f, "{} B", self.0);
         }
-        // Tenths, in integers: rounding to the nearest, the unit chosen so that it stays under 1024.
+        // Use integer arithmetic in tenths, rounding to the nearest. Choose the unit so that the
+        // value is below 1024.
         let mut unit = 0;
         let mut scale: u128 = 1024;
         while u128::from(self.0) * 10 / scale >= 10_240 && unit + 1 < UNITS.len() {
@@ -113,7 +115,7 @@ impl fmt::Display for ByteCount {
     }
 }
 
-/// "1 item", "2 items", "3 entries": a number with its noun, for people.
+/// Formats a number with a singular or plural noun, such as "1 item", "2 items" or "3 entries".
 #[must_use]
 pub fn count(number: impl Into<u64>, noun: &str) -> String {
     let number = number.into();

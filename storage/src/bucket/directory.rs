@@ -1,6 +1,8 @@
-//! A directory as an object store, which need not be there yet: a share is mounted late after a boot, or
-//! comes back. Until then every request fails; the directory itself is never made, so that nothing is written
-//! beneath the place where a share is missing.
+//! An object store backed by a local directory that may not exist yet, such as a network share that
+//! is mounted late or remounted.
+//!
+//! Requests fail until the directory exists. It is never created, so that nothing is written to the
+//! underlying file system while the share is missing.
 
 use std::fmt;
 use std::path::PathBuf;
@@ -16,7 +18,7 @@ use object_store::{
     PutMultipartOptions, PutOptions, PutPayload, PutResult, Result,
 };
 
-/// The directory, opened by the first request that finds it.
+/// A directory store that is opened by the first request that finds the directory.
 #[derive(Debug)]
 pub(super) struct Directory {
     path: PathBuf,

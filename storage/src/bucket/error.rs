@@ -1,4 +1,4 @@
-//! Why something could not be done in a bucket: what the store said, and what mends it where that is known.
+//! Object store errors, with the store's message and a suggested fix for known causes.
 
 use std::error::Error;
 use std::io;
@@ -7,14 +7,14 @@ use proto_types::Code;
 
 use super::open::Scheme;
 
-/// Of an error of the store, which may quote a whole answer.
+/// Maximum length of a store's error message, which may include a whole response.
 const REASON_BYTES_MAX: usize = 400;
 
-/// What a service needs to hear that meets a directory which is read-only.
+/// Advice for a service that encounters a read-only directory.
 pub const READ_ONLY_ADVICE: &str = "under systemd, add the directory to ReadWritePaths= in a drop-in (`systemctl edit \
      strongroom-coordinator`)";
 
-/// Words by which stores refuse the credentials themselves, whatever is asked with them.
+/// Error codes with which stores reject the credentials themselves, regardless of the operation.
 const STRANGER: [&str; 5] = [
     "InvalidAccessKeyId",
     "SignatureDoesNotMatch",
@@ -23,7 +23,7 @@ const STRANGER: [&str; 5] = [
     "AuthenticationFailed",
 ];
 
-/// What was asked of the store. An account has the right to each, or has not.
+/// An operation on the store. Each requires its own permission.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Action {
     Read,
@@ -42,7 +42,7 @@ impl Action {
         }
     }
 
-    /// The right, as its provider spells it.
+    /// Returns the provider's name for the required permission.
     const fn right(self, scheme: Scheme) -> Option<&'static str> {
         Some(match (scheme, self) {
             (Scheme::S3, Self::Read) => "s3:GetObject",
@@ -61,12 +61,12 @@ impl Action {
     }
 }
 
-/// What went wrong.
+/// The underlying cause of a bucket error.
 #[derive(Debug, thiserror::Error)]
 pub(super) enum Cause {
     #[error("{}", reason(.0))]
     Store(Box<object_store::Error>),
-    /// Found out here, not by the store.
+    /// Detected by strongroom and not reported by the store.
     #[error("{1}")]
     Own(Code, String),
 }
@@ -77,8 +77,8 @@ impl From<object_store::Error> for Cause {
     }
 }
 
-/// Why something could not be done with an object. Its text is all there is to tell: the remedy comes
-/// before the store's own words, which findings cut short.
+/// The error for a failed bucket operation. Its message is self-contained. The suggested fix comes
+/// before the store's message, because findings truncate long messages.
 #[derive(Debug, thiserror::Error)]
 #[error("cannot {} {what}: {advice}{cause}", action.word())]
 pub struct BucketError {
@@ -98,13 +98,13 @@ impl BucketError {
         Self { action, what, advice, cause }
     }
 
-    /// Whether there is no such object.
+    /// Returns `true` if the object does not exist.
     #[must_use]
     pub fn is_not_found(&self) -> bool {
         self.code() == Code::BundleNotFound
     }
 
-    /// The stable code.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match &self.cause {
@@ -125,7 +125,8 @@ fn causes(error: &object_store::Error) -> impl Iterator<Item = &(dyn Error + 'st
     std::iter::successors(error.source(), |cause| (*cause).source())
 }
 
-/// What the store said, cut where it goes on for pages, and the causes that this leaves out.
+/// Returns the store's error message, truncated if it is long, followed by the causes that it does
+/// not already include.
 pub(super) fn reason(error: &object_store::Error) -> String {
     let cut = |text: &str| {
         let kept = &text[..text.floor_char_boundary(REASON_BYTES_MAX)];
@@ -159,7 +160,8 @@ fn without_xml(text: &str) -> String {
     quotes.iter().fold(format!("{before}{code}{message}"), |text, quote| text.replace(quote, "'"))
 }
 
-/// The library has kinds for some refusals only: of lists and deletions it keeps the words alone.
+/// Returns a suggested fix for a known error. It matches on the message because `object_store` has
+/// variants for only some errors, and none for failed lists and deletes.
 fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option<String> {
     let mut kinds = causes(error).filter_map(|cause| cause.downcast_ref::<io::Error>());
     if kinds.any(|cause| cause.kind() == io::ErrorKind::ReadOnlyFilesystem) {
@@ -212,7 +214,8 @@ fn advice(error: &object_store::Error, action: Action, scheme: Scheme) -> Option
     })
 }
 
-/// Whether a store refuses a write for its header with the checksum, as some that speak S3 do.
+/// Returns `true` if the store rejected a write because of its checksum header, as some
+/// S3-compatible stores do.
 pub(super) fn knows_no_checksum(error: &object_store::Error) -> bool {
     let text = error.to_string().to_ascii_lowercase();
     let refusals = ["notimplemented", "not implemented", "unsupported", "not supported"];

@@ -1,4 +1,4 @@
-//! From a URL, a few settings and credentials to a store.
+//! Opens an object store from a URL, settings and credentials.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -18,29 +18,30 @@ use super::patience::Patience;
 use super::{Bucket, Limits, Waits, Way};
 
 const CONNECT_DEADLINE: Duration = Duration::from_secs(5);
-/// Tries after an error, and for how long: whoever waits has a deadline, too.
+/// Maximum number of retries after an error. Their total time is limited too, because callers have
+/// their own deadlines.
 const RETRIES_MAX: usize = 6;
 const RETRY_DEADLINE: Duration = Duration::from_secs(45);
 
-/// Where a bucket is and how to get in.
+/// A bucket's location and credentials.
 #[derive(Clone, Default, PartialEq, Eq)]
 pub struct BucketSettings {
     /// `s3://BUCKET[/PREFIX]`, `gs://BUCKET[/PREFIX]`, `az://CONTAINER[/PREFIX]` or
     /// `file:///DIRECTORY`.
     pub url: String,
-    /// Of a store that is not the provider's own: `https://HOST[:PORT]`.
+    /// Endpoint of a store other than the provider's own: `https://HOST[:PORT]`.
     pub endpoint: Option<String>,
-    /// S3 only.
+    /// The region, for S3 only.
     pub region: Option<String>,
     /// Whether the endpoint may be `http://`.
     pub allow_http: bool,
-    /// Certificates that the endpoint's may be signed by besides those of the system, PEM.
+    /// CA certificates (PEM) to trust for the endpoint, in addition to the system's.
     pub ca_pem: Option<Vec<u8>>,
-    /// Credentials and other options, by the names that the provider's own tools know from the
-    /// environment (`AWS_ACCESS_KEY_ID`, `GOOGLE_SERVICE_ACCOUNT`, `AZURE_STORAGE_ACCOUNT_KEY` …).
-    /// Never printed.
+    /// Credentials and other options, named like the environment variables of the provider's tools,
+    /// such as `AWS_ACCESS_KEY_ID`, `GOOGLE_SERVICE_ACCOUNT` or `AZURE_STORAGE_ACCOUNT_KEY`. The
+    /// values are never printed.
     pub options: BTreeMap<String, String>,
-    /// The providers'; tests have smaller ones.
+    /// The provider's limits. Tests use smaller ones.
     pub limits: Limits,
 }
 
@@ -55,7 +56,7 @@ impl fmt::Debug for BucketSettings {
     }
 }
 
-/// Why settings make no bucket.
+/// The error for invalid bucket settings.
 #[derive(Debug, thiserror::Error)]
 #[error("{0}")]
 pub struct SettingsError(String);
@@ -64,7 +65,7 @@ pub(super) fn wrong(what: impl Into<String>) -> SettingsError {
     SettingsError(what.into())
 }
 
-/// Which kind of store a URL names.
+/// The kind of store that a URL refers to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Scheme {
     S3,
@@ -73,7 +74,7 @@ pub(super) enum Scheme {
     File,
 }
 
-/// A URL in its parts: the scheme, the bucket (empty for a directory), and the rest.
+/// Splits a URL into its scheme, bucket name and prefix. The bucket name is empty for a directory.
 pub(super) fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
     let form = || {
         wrong(format!(
@@ -102,10 +103,8 @@ pub(super) fn parts(url: &str) -> Result<(Scheme, &str, &str), SettingsError> {
 }
 
 impl BucketSettings {
-    /// What is wrong with URL, endpoint and options, without asking anybody.
-    ///
-    /// # Errors
-    /// In words, with the remedy.
+    /// Validates the URL, endpoint and options without network access. The error includes a
+    /// suggested fix.
     pub fn check(&self) -> Result<(), SettingsError> {
         let (scheme, _, prefix) = parts(&self.url)?;
         if scheme != Scheme::File {
@@ -130,7 +129,7 @@ impl BucketSettings {
 
     fn client(&self) -> Result<ClientOptions, SettingsError> {
         let mut client = ClientOptions::new()
-            // Each request has a deadline of its own: `Patience`.
+            // The HTTP connector sets a timeout for each request.
             .with_timeout_disabled()
             .with_connect_timeout(CONNECT_DEADLINE)
             .with_allow_http(self.allow_http);
@@ -165,10 +164,8 @@ fn retry() -> RetryConfig {
 }
 
 impl Bucket {
-    /// Opens a bucket; asks nobody yet.
-    ///
-    /// # Errors
-    /// When the settings make no sense. A directory need not be there yet.
+    /// Opens a bucket without sending a request. Fails if the settings are invalid. A directory
+    /// does not have to exist yet.
     pub fn open(settings: &BucketSettings, runtime: Handle) -> Result<Self, SettingsError> {
         settings.check()?;
         let (scheme, name, prefix) = parts(&settings.url)?;
@@ -190,7 +187,7 @@ impl Bucket {
                 let builder = builder.with_bucket_name(name).with_allow_http(settings.allow_http);
                 let builder = builder.with_client_options(settings.client()?).with_retry(retry());
                 let mut builder = builder.with_http_connector(patience);
-                // A bucket with Object Lock takes no write without one.
+                // A bucket with Object Lock rejects writes without a checksum.
                 if settings.wants_checksums()? {
                     without_checksums = Some(Arc::new(builder.clone().build().map_err(unusable)?));
                     builder = builder.with_checksum_algorithm(Checksum::SHA256);

@@ -1,6 +1,8 @@
-//! Credentials and other options, by the names that providers' tools take from the environment: how they are
-//! read, and which of them count. Where they name no account the machine's own is asked for, so that a name
-//! which is passed over may change who writes the backups.
+//! Parsing and validation of bucket credentials and options, which are named like the environment
+//! variables of the providers' tools.
+//!
+//! If the options specify no account, the machine's default credentials are used. Ignoring an
+//! unrecognized name could therefore change the account that writes the backups.
 
 use std::collections::BTreeMap;
 use std::str::FromStr;
@@ -11,21 +13,23 @@ use object_store::gcp::GoogleConfigKey;
 
 use super::open::{BucketSettings, Scheme, SettingsError, parts, wrong};
 
-/// As AWS's tools read it: `when_required` sends no checksums. The library does not know it.
+/// As in the AWS tools, `when_required` disables checksums. `object_store` does not recognize this
+/// variable.
 const CHECKSUMS: &str = "AWS_REQUEST_CHECKSUM_CALCULATION";
-/// By these AWS's tools choose an account from files that are not read here.
+/// Variables with which the AWS tools select an account from files that strongroom does not read.
 const PROFILES: [&str; 4] =
     ["AWS_PROFILE", "AWS_DEFAULT_PROFILE", "AWS_SHARED_CREDENTIALS_FILE", "AWS_CONFIG_FILE"];
-/// Written by `aws configure export-credentials`; it asks for nothing.
+/// Written by `aws configure export-credentials`. It is accepted and has no effect.
 const REMARK: &str = "AWS_CREDENTIAL_EXPIRATION";
 
 impl BucketSettings {
-    /// Options from the text of a credentials file, as a shell or systemd reads it: lines `NAME=VALUE`,
-    /// empty ones, and comments after `#`.
+    /// Parses a credentials file as a shell or systemd would: `NAME=VALUE` lines, blank lines and
+    /// `#` comments.
     ///
     /// # Errors
-    /// Which line is none of them; its text is not repeated, it may be a secret. Also when no store knows any
-    /// of the names: the machine's own account would be asked for in their place.
+    /// Reports the number of an invalid line but not its text, which may be a secret. Also fails if
+    /// no store recognizes any of the names, because the machine's default credentials would then
+    /// be used.
     pub fn read_options(text: &str) -> Result<BTreeMap<String, String>, SettingsError> {
         let mut options = BTreeMap::new();
         for (at, line) in text.lines().enumerate() {
@@ -53,8 +57,9 @@ impl BucketSettings {
         )))
     }
 
-    /// Files that options name and that are read only when the bucket is opened: Google's keys. The
-    /// other providers' token files are read anew by themselves.
+    /// Returns the files that the options refer to and that are read only when the bucket is
+    /// opened, which are Google's key files. The other providers' token files are reread
+    /// automatically.
     pub fn key_files(&self) -> impl Iterator<Item = &std::path::Path> {
         let google = self.options.iter().filter(|(name, _)| {
             name.get(..7).is_some_and(|begin| begin.eq_ignore_ascii_case("google_"))
@@ -62,8 +67,9 @@ impl BucketSettings {
         google.map(|(_, value)| std::path::Path::new(value)).filter(|path| path.is_absolute())
     }
 
-    /// The options for the store of this URL among the variables of an environment, which has those of other
-    /// programs, too: they are named in the log and left out, unless they choose an account.
+    /// Selects the options for this URL's store from environment variables. Unrecognized variables
+    /// with the provider's prefix may belong to other programs, so they are logged and dropped,
+    /// unless they select an account.
     pub fn options_among(
         url: &str,
         variables: impl Iterator<Item = (String, String)>,
@@ -83,12 +89,13 @@ impl BucketSettings {
         options
     }
 
-    /// The options that the library knows for this kind of store.
+    /// Returns the options that `object_store` recognizes for this kind of store.
     pub(super) fn known<K: FromStr>(&self) -> impl Iterator<Item = (K, &String)> {
         self.options.iter().filter_map(|(name, value)| Some((key(name)?, value)))
     }
 
-    /// Whether writes to S3 carry a checksum though no option names one.
+    /// Returns `true` if S3 writes should get the default checksum, because no option selects an
+    /// algorithm or disables it.
     pub(super) fn wants_checksums(&self) -> Result<bool, SettingsError> {
         let is_named = self.known().any(|(key, _)| matches!(key, AmazonS3ConfigKey::Checksum));
         let said = self.options.iter().find(|(name, _)| name.eq_ignore_ascii_case(CHECKSUMS));
@@ -101,8 +108,9 @@ impl BucketSettings {
         }
     }
 
-    /// Refuses options that do not count where the rest names no account. Beside an account they are named in
-    /// the log; those of other stores are not, since one file may serve two. Asks nobody.
+    /// Rejects ineffective options if the remaining ones specify no account. If an account is
+    /// specified, they are only logged. Options for other stores are not logged, because one file
+    /// may serve two stores. Needs no network access.
     pub(super) fn require_understood(&self, scheme: Scheme) -> Result<(), SettingsError> {
         let (has_account, example) = match scheme {
             Scheme::S3 => (self.names_aws_account(), "AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY"),
@@ -183,8 +191,8 @@ fn key<K: FromStr>(name: &str) -> Option<K> {
     name.to_ascii_lowercase().parse().ok()
 }
 
-/// Whether an option does something for this store. Those of the library's HTTP client do not: deadlines and
-/// trust are set here, and by the config.
+/// Returns `true` if the option has an effect on this store. Options for the `object_store` HTTP
+/// client have none, because timeouts and TLS trust are set here and in the config.
 fn counts(scheme: Scheme, name: &str) -> bool {
     match scheme {
         Scheme::S3 => {
@@ -201,7 +209,7 @@ fn is_of_any_store(name: &str) -> bool {
     [Scheme::S3, Scheme::Gcs, Scheme::Azure].into_iter().any(|scheme| counts(scheme, name))
 }
 
-/// Whether an option of S3 counts only together with another one.
+/// Returns `true` if an S3 option is effective only in combination with another.
 fn is_half_an_account(name: &str) -> bool {
     use AmazonS3ConfigKey as Key;
     matches!(
@@ -218,7 +226,8 @@ fn is_half_an_account(name: &str) -> bool {
     )
 }
 
-/// Names for people. What does not look like one is not repeated: a line of a key may have a `=`, too.
+/// Formats option names for display. Text that does not look like a name is hidden, because a line
+/// of a key may also contain `=`.
 fn shown<'a>(names: impl Iterator<Item = &'a String>) -> String {
     let shown = names.map(|name| {
         let is_of = |letters: fn(&u8) -> bool| {
@@ -240,7 +249,8 @@ fn passed_over(bucket: &str, names: &str) {
     );
 }
 
-/// A value in quotes or without them, up to its end or a comment. `None` where quotes have no end.
+/// Parses a quoted or unquoted value, up to the end of the line or a comment. Returns `None` for an
+/// unterminated quote.
 fn read_value(text: &str) -> Option<&str> {
     let is_end = |behind: &str| {
         let comment = behind.trim_start();
@@ -266,7 +276,7 @@ mod tests {
         names.split_whitespace().map(|name| (name.to_owned(), "hunter2".to_owned()))
     }
 
-    /// No store is made, so that nobody can be asked for an account.
+    /// Validates the options without building a store, so that no credential provider is contacted.
     fn judged(url: &str, options: BTreeMap<String, String>) -> Result<(), String> {
         let settings = BucketSettings { options, ..settings(url) };
         settings.check().map_err(|error| error.to_string())

@@ -1,6 +1,7 @@
-//! How long a store may be silent before a request is sent again. The library has one deadline for all
-//! requests, and repeats only those that change nothing; every request that a [`Bucket`](super::Bucket)
-//! makes may be repeated.
+//! An HTTP connector that resends object store requests after an idle timeout.
+//!
+//! `object_store` has a single timeout for all requests and retries only those that it considers
+//! idempotent. Every request that a [`Bucket`](super::Bucket) makes is safe to retry.
 
 use std::io;
 use std::time::Duration;
@@ -16,19 +17,21 @@ use tokio::time::timeout;
 
 use super::PART_BYTES;
 
-/// The patience of each try, in silences: the last is for a store that is only slow.
+/// Timeout multiplier for each attempt. The last one allows for a store that is merely slow.
 const TRIES: [u32; 3] = [1, 1, 3];
-/// Silences that a part may take on its way besides; nobody sees how far it is.
+/// Additional multiples of the idle timeout per uploaded part, because upload progress is not
+/// observable.
 const PER_PART: f64 = 3.0;
-/// Silences for joining the parts of an upload, which takes minutes. No try gets more: a signature is
-/// good for a quarter of an hour.
+/// Timeout multiplier for completing a multipart upload, which can take minutes. No attempt gets
+/// more, because a request signature is valid for 15 minutes.
 const LONGEST: u32 = 20;
-/// An answer that trickles is given up after so many times the patience.
+/// Limit on an attempt's total time as a multiple of its timeout, for responses that arrive very
+/// slowly.
 const WHOLE: u32 = 4;
-/// No answer is longer than a part, or a page of a list.
+/// Maximum response size. No valid response is larger than a part or a page of a listing.
 const ANSWER_BYTES_MAX: usize = 8 * PART_BYTES;
 
-/// Makes clients that wait for so long a silence.
+/// Creates HTTP clients with the given idle timeout.
 #[derive(Debug)]
 pub(super) struct Patience(pub(super) Duration);
 
@@ -46,7 +49,8 @@ struct Patient {
 }
 
 impl Patient {
-    /// The whole answer; `None` where the store was silent for so long, before it or within it.
+    /// Sends a request and reads the whole response. Returns `None` if the store is idle for
+    /// `patience` before or during the response.
     async fn ask(
         &self,
         request: HttpRequest,
@@ -92,12 +96,13 @@ impl HttpService for Patient {
             }
         }
         let text = format!("the object store timed out on all {} attempts", TRIES.len());
-        // Of a kind that the library does not try again.
+        // Use an error kind that `object_store` does not retry.
         Err(HttpError::new(HttpErrorKind::Unknown, io::Error::new(io::ErrorKind::TimedOut, text)))
     }
 }
 
-/// A connection that broke, also within the answer, as the kind that the library tries again after a pause.
+/// Maps a broken connection, including one during the response, to the error kind that
+/// `object_store` retries with backoff.
 fn broken(error: HttpError) -> HttpError {
     match error.kind() {
         HttpErrorKind::Timeout | HttpErrorKind::Interrupted | HttpErrorKind::Decode => {
@@ -107,7 +112,7 @@ fn broken(error: HttpError) -> HttpError {
     }
 }
 
-/// Whether this ends an upload in parts: at S3 and Google, or at Azure.
+/// Returns `true` if the request completes a multipart upload on S3, Google or Azure.
 fn joins_parts(request: &HttpRequest) -> bool {
     let mut query = request.uri().query().unwrap_or_default().split('&');
     let is_post = request.method() == "POST";

@@ -1,5 +1,5 @@
-//! An object store in memory for simulations, the same for all who have a clone of it. It answers at once, and what
-//! goes wrong with a request is decided by whoever made it.
+//! An in-memory object store with fault injection, for simulations. It responds immediately, and a
+//! callback decides the outcome of each request.
 
 use std::fmt;
 use std::sync::Arc;
@@ -16,23 +16,23 @@ use object_store::{
 
 use super::{Bucket, Waits, Way};
 
-/// What happens to a request.
+/// The simulated outcome of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fate {
-    /// It is done and answered.
+    /// The request succeeds.
     Answered,
-    /// Nothing is done, and an error says so.
+    /// The request has no effect and returns an error.
     Refused,
-    /// It is done, and its answer is lost.
+    /// The request takes effect, but its response is lost.
     Unanswered,
-    /// It is done, and the first byte that is read is another one on its way.
+    /// The request succeeds, but the first byte of a read is corrupted in transit.
     Garbled,
 }
 
-/// Decides the fate of the next request.
+/// A callback that decides the outcome of the next request.
 pub type Fates = Arc<dyn Fn() -> Fate + Send + Sync>;
 
-/// The store. Clones are the same store, with the same fates.
+/// The simulated store. Clones share the objects and the callback.
 #[derive(Clone)]
 pub struct SimObjects {
     inner: Arc<InMemory>,
@@ -40,20 +40,20 @@ pub struct SimObjects {
 }
 
 impl SimObjects {
-    /// An empty one.
+    /// Creates an empty store.
     #[must_use]
     pub fn new(fates: Fates) -> Self {
         Self { inner: Arc::default(), fates }
     }
 
-    /// The way to it, for objects that fit into one request.
+    /// Returns a bucket for this store. It supports only objects that fit in one request.
     #[must_use]
     pub fn bucket(&self) -> Bucket {
         let way = Way { store: Arc::new(self.clone()), without_checksums: None };
         Bucket::new(way, Path::default(), Waits::Never, &self.to_string())
     }
 
-    /// A way to the same objects on which nothing goes wrong.
+    /// Returns a bucket for the same objects that never fails.
     #[must_use]
     pub fn without_faults(&self) -> Bucket {
         Self { fates: Arc::new(|| Fate::Answered), ..self.clone() }.bucket()
@@ -106,7 +106,7 @@ impl ObjectStore for SimObjects {
         _: &Path,
         _: PutMultipartOptions,
     ) -> Result<Box<dyn MultipartUpload>> {
-        // Its parts are tasks, for which nobody waits here.
+        // Parts are uploaded by spawned tasks, which this store cannot wait for.
         Err(Error::NotImplemented {
             operation: "a long upload".to_owned(),
             implementer: self.to_string(),

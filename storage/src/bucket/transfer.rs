@@ -1,4 +1,5 @@
-//! Long objects as streams of bytes: written in parts, read in pieces, copied by both.
+//! Streaming transfers of large objects: multipart uploads, chunked reads, and copies that use
+//! both.
 
 use std::io::{self, Read, Write};
 
@@ -10,11 +11,13 @@ use proto_types::{ByteCount, Code, Sha256};
 
 use super::{Action, Bucket, BucketError, Cause, Limits, PART_BYTES};
 
-/// Parts on their way at one time; half as many of those that are longer than usual.
+/// Maximum number of parts uploaded concurrently. It is halved for parts larger than the default
+/// size.
 const PARTS_IN_FLIGHT: usize = 4;
 
 impl Limits {
-    /// The length of the parts of an object of so many bytes: one for all, as some stores want it.
+    /// Returns the part size for an object of this size, or `None` if it is too large. Some stores
+    /// require all parts to have the same size.
     fn part_bytes(&self, bytes: u64) -> Option<usize> {
         let part = bytes.div_ceil(self.parts_max).checked_next_multiple_of(1 << 20)?;
         let part = usize::try_from(part).ok()?.max(PART_BYTES);
@@ -23,10 +26,8 @@ impl Limits {
 }
 
 impl Bucket {
-    /// Refuses a length that no object can have. Asks nobody.
-    ///
-    /// # Errors
-    /// `RESOURCE_EXHAUSTED`.
+    /// Fails with `RESOURCE_EXHAUSTED` if the size exceeds the maximum object size. Sends no
+    /// request.
     pub fn require_fitting(&self, name: &str, bytes_max: u64) -> Result<(), BucketError> {
         self.limits.part_bytes(bytes_max).map(drop).ok_or_else(|| self.too_long(name, bytes_max))
     }
@@ -40,11 +41,9 @@ impl Bucket {
         self.failed(Action::Write, name, Cause::Own(Code::ResourceExhausted, text))
     }
 
-    /// Begins an object of up to so many bytes, from which the length of its parts follows. Nothing is there
-    /// under its name before [`ObjectWriter::finish`] has returned.
-    ///
-    /// # Errors
-    /// As [`Bucket::require_fitting`]; else as the store reports it.
+    /// Starts a multipart upload of up to `bytes_max` bytes, which determines the part size. The
+    /// object does not exist until [`ObjectWriter::finish`] returns. The size is checked as in
+    /// [`Bucket::require_fitting`].
     pub fn writer(&self, name: &str, bytes_max: u64) -> Result<ObjectWriter, BucketError> {
         let part_bytes =
             self.limits.part_bytes(bytes_max).ok_or_else(|| self.too_long(name, bytes_max))?;
@@ -61,14 +60,16 @@ impl Bucket {
         })
     }
 
-    /// Copies an object over whatever has the other name if its SHA-256 is the one expected, and reads the
-    /// copy back. Gives the SHA-256 of what was read: where that is another one, nothing was written.
+    /// Copies an object if its SHA-256 is `expected`, overwriting the destination, and verifies the
+    /// copy by reading it back. Returns the source's SHA-256. If that differs from `expected`,
+    /// nothing was written.
     ///
-    /// The bytes go through this machine. A copy within the store ends at 5 GiB at S3, and Azure answers
-    /// before it is made.
+    /// The data passes through this machine, because S3 limits a server-side copy to 5 GiB and
+    /// Azure responds before the copy is complete.
     ///
     /// # Errors
-    /// As the store reports it; see [`BucketError::is_not_found`]. Also where the copy is read back otherwise.
+    /// Fails if the store reports an error (see [`BucketError::is_not_found`]) or the copy reads
+    /// back differently.
     pub fn copy(&self, from: &str, to: &str, expected: &[u8; 32]) -> Result<[u8; 32], BucketError> {
         let mut piece = self.read_range(from, 0, PART_BYTES)?;
         if piece.len() < PART_BYTES {
@@ -102,7 +103,8 @@ impl Bucket {
     }
 }
 
-/// An upload that can always be given up: the library tells an error of that in place of the reason for it.
+/// A multipart upload whose abort never fails. `object_store` would otherwise return the abort's
+/// error instead of the error that caused it.
 #[derive(Debug)]
 struct Parts(Box<dyn MultipartUpload>);
 
@@ -125,14 +127,14 @@ impl MultipartUpload for Parts {
     }
 }
 
-/// Writes one object in parts. Dropped without [`ObjectWriter::finish`], nothing has its name;
-/// what the store keeps of the parts is its rule for unfinished uploads to remove.
+/// Writes one object with a multipart upload. If it is dropped without [`ObjectWriter::finish`], no
+/// object is created, and the store's lifecycle rule for incomplete uploads must remove the parts.
 pub struct ObjectWriter {
     bucket: Bucket,
     name: String,
     upload: Option<WriteMultipart>,
     part_bytes: usize,
-    /// Handed over so far.
+    /// Number of bytes written so far.
     bytes: u64,
 }
 
@@ -143,10 +145,8 @@ impl std::fmt::Debug for ObjectWriter {
 }
 
 impl ObjectWriter {
-    /// Hands bytes over; waits while enough parts are on their way.
-    ///
-    /// # Errors
-    /// That of a part that could not be written; the upload is over then.
+    /// Appends bytes, blocking while too many parts are in flight. If a part fails, the upload is
+    /// aborted.
     pub fn put(&mut self, bytes: &[u8]) -> Result<(), BucketError> {
         let Some(upload) = &mut self.upload else { return Ok(()) };
         self.bytes += bytes.len() as u64;
@@ -155,7 +155,7 @@ impl ObjectWriter {
                 "it exceeds its declared size and the capacity of the multipart upload".to_owned();
             Cause::Own(Code::ResourceExhausted, text)
         } else {
-            // The parts are tasks of the runtime.
+            // Parts are uploaded by tasks on the runtime.
             let _entered = self.bucket.waits.enter();
             upload.write(bytes);
             let in_flight = PARTS_IN_FLIGHT / if self.part_bytes > PART_BYTES { 2 } else { 1 };
@@ -168,22 +168,21 @@ impl ObjectWriter {
         Err(self.bucket.failed(Action::Write, &self.name, cause))
     }
 
-    /// Has the store give the object its name. Only reading it back tells what is there.
-    ///
-    /// # Errors
-    /// As the store reports it; then nothing was written.
+    /// Completes the upload, which creates the object. Only reading it back confirms its contents.
+    /// On failure, nothing was written.
     pub fn finish(mut self) -> Result<(), BucketError> {
         let Some(upload) = self.upload.take() else { return Ok(()) };
         let _entered = self.bucket.waits.enter();
         let Err(error) = self.bucket.waits.block_on(upload.finish()) else { return Ok(()) };
-        // Where the answer was lost, the next try hears of no such upload: it has become the object.
+        // If the response was lost, the retry fails with an unknown upload although the object now
+        // exists.
         if self.bucket.size(&self.name).is_ok_and(|bytes| bytes == Some(self.bytes)) {
             return Ok(());
         }
         Err(self.bucket.failed(Action::Write, &self.name, error))
     }
 
-    /// Gives the upload up, and has the store forget its parts.
+    /// Aborts the upload and asks the store to discard its parts.
     pub fn abort(mut self) {
         self.give_up();
     }
@@ -191,7 +190,7 @@ impl ObjectWriter {
     fn give_up(&mut self) {
         let Some(upload) = self.upload.take() else { return };
         let _entered = self.bucket.waits.enter();
-        // `Parts` has told what there is to tell.
+        // The upload wrapper has already logged any error.
         let _ = self.bucket.waits.block_on(upload.abort());
     }
 }
@@ -206,20 +205,20 @@ impl Write for ObjectWriter {
     }
 
     fn flush(&mut self) -> io::Result<()> {
-        // Nothing is there before the last byte is: `finish`.
+        // The object does not exist until `finish`, so there is nothing to flush.
         Ok(())
     }
 }
 
-/// Reads one object from its beginning to its end.
+/// Reads one object sequentially.
 #[derive(Debug)]
 pub struct ObjectReader {
     bucket: Bucket,
     name: String,
     piece: Vec<u8>,
-    /// Bytes of the piece that were given out.
+    /// Number of bytes of the current chunk that have been returned.
     given: usize,
-    /// Where the next piece begins.
+    /// Offset of the next chunk.
     next: u64,
     is_last: bool,
 }

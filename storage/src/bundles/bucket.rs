@@ -1,10 +1,12 @@
-//! Bundles as objects: `ab/cd/<sha256>-<generation>` below the bucket's prefix, bad copies in
-//! `quarantine/`. The generation is the log index under which the object was announced, so that no
-//! name is ever used twice: a deletion that arrives late, from a leader that is none any more,
-//! meets nothing that anybody needs (decision 0008).
+//! A bundle store backed by an object store.
 //!
-//! No object has its name before its bytes were compared with it; and an upload ends only after
-//! the object was read back whole.
+//! Objects are named `ab/cd/<sha256>-<generation>` under the bucket's prefix, and damaged copies go
+//! to `quarantine/`. The generation is the log index at which the object was announced, so a name
+//! is never reused. A delayed delete from a former leader therefore cannot remove an object that is
+//! still needed (decision 0008).
+//!
+//! An object is created only after its bytes have been verified against its ID, and an upload
+//! completes only after the object has been read back intact.
 
 use std::collections::HashMap;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -16,8 +18,10 @@ use crate::bucket::{Bucket, BucketError, ObjectWriter, PART_BYTES, Put};
 
 const QUARANTINE: &str = "quarantine";
 
-/// Bundles in a bucket, of one generation; [`BucketBundleStore::of`] gives the same of another.
-/// Uploads live in this process only: what a process that died had sent is not resumed.
+/// Stores the bundles of one generation in a bucket. [`BucketBundleStore::of`] returns a store for
+/// another generation.
+///
+/// Upload state is kept in memory, so uploads cannot be resumed after a restart.
 #[derive(Debug, Clone)]
 pub struct BucketBundleStore {
     bucket: Bucket,
@@ -25,12 +29,12 @@ pub struct BucketBundleStore {
     uploads: Arc<Mutex<Uploads>>,
 }
 
-/// An object, as a list shows it.
+/// An object's size and version, as reported by a listing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct ObjectSeen {
-    /// Its length.
+    /// The size in bytes.
     pub bytes: u64,
-    /// Another one when somebody has written it with other bytes.
+    /// Changes when the object is overwritten with different bytes.
     pub mark: u64,
 }
 
@@ -41,11 +45,12 @@ struct Upload {
     sink: Sink,
     bytes: u64,
     hash: Sha256,
-    /// Finished or given up while somebody waited for the lock.
+    /// Set if the upload was finished or aborted while another thread waited for the lock.
     is_over: bool,
 }
 
-/// Where the bytes go: what fits in one request waits for its end.
+/// The destination of an upload's data. Data that fits in one request is buffered until the upload
+/// finishes.
 #[derive(Debug)]
 enum Sink {
     Whole(Vec<u8>),
@@ -68,28 +73,25 @@ fn failed(id: &BundleId) -> impl Fn(BucketError) -> BundleError {
 }
 
 impl BucketBundleStore {
-    /// Bundles in this bucket.
+    /// Creates a store for one generation in `bucket`.
     #[must_use]
     pub fn new(bucket: Bucket, generation: LogIndex) -> Self {
         Self { bucket, generation, uploads: Arc::default() }
     }
 
-    /// The same bucket, with the names of another generation.
+    /// Returns a store for another generation in the same bucket.
     #[must_use]
     pub fn of(&self, generation: LogIndex) -> Self {
         Self { generation, ..self.clone() }
     }
 
-    /// The bucket.
+    /// Returns the underlying bucket.
     #[must_use]
     pub const fn bucket(&self) -> &Bucket {
         &self.bucket
     }
 
-    /// Every object that has the name of a bundle, of all generations: for reports.
-    ///
-    /// # Errors
-    /// As the store reports it.
+    /// Lists the bundle objects of all generations, for reports.
     pub fn objects(&self) -> Result<Vec<(HeldBundle, LogIndex)>, BundleError> {
         let listed = self.bucket.list("").map_err(failed(&BundleId::ZERO))?;
         Ok(listed
@@ -102,10 +104,8 @@ impl BucketBundleStore {
             .collect())
     }
 
-    /// The same with their lengths and marks, to be compared with what the log knows.
-    ///
-    /// # Errors
-    /// As the store reports it.
+    /// Returns the size and version of the bundle objects of all generations, for comparison with
+    /// the log.
     pub fn inventory(&self) -> Result<HashMap<(BundleId, LogIndex), ObjectSeen>, BundleError> {
         let mut found = HashMap::new();
         let shown = self.bucket.show_all(|path, bytes, mark| {
@@ -119,11 +119,11 @@ impl BucketBundleStore {
         Ok(found)
     }
 
-    /// Gives a bundle that is there under another generation the name of this one, and deletes the other: nobody
-    /// knows that any more. Read back whole before this returns.
+    /// Moves a bundle from another generation to this one. The copy is read back and verified, and
+    /// the old object, which is no longer referenced, is deleted.
     ///
     /// # Errors
-    /// [`BundleError::Damaged`] where it is no good; else as the store reports it.
+    /// Returns [`BundleError::Damaged`] if the source does not match its ID.
     pub fn copy_from(&self, id: &BundleId, generation: LogIndex) -> Result<(), BundleError> {
         self.of(generation).verify(id)?;
         if generation == self.generation {
@@ -137,18 +137,17 @@ impl BucketBundleStore {
         self.bucket.delete(&other).map_err(failed(id))
     }
 
-    /// The uploads of all generations that were begun by this process and not ended.
+    /// Returns this process's incomplete uploads of all generations.
     #[must_use]
     pub fn begun(&self) -> Vec<(BundleId, LogIndex)> {
         lock(&self.uploads).keys().copied().collect()
     }
 
-    /// Copies a quarantined object back to its name where it is whole: what garbled it may have been
-    /// the way to the store. Says whether it was. It stays aside until the bundle is deleted: another
-    /// reader, who put it there too, may be about to delete what has the name now.
+    /// Copies a quarantined object back if it is intact, because the corruption may have happened
+    /// in transit. Returns `true` if it was restored, and `false` if it is damaged or missing.
     ///
-    /// # Errors
-    /// As the store reports it; absence is no error.
+    /// The quarantined copy is kept until the bundle is deleted, because another reader that also
+    /// quarantined it may be about to delete the restored object.
     pub fn bring_back(&self, id: &BundleId) -> Result<bool, BundleError> {
         let aside = self.quarantine_name(id);
         match self.bucket.digest(&aside) {
@@ -160,12 +159,11 @@ impl BucketBundleStore {
         Ok(self.copy(id, &aside, &self.name(id), id)? == *id)
     }
 
-    /// Moves an object that was read with this digest into quarantine, and gives the digest that it was last
-    /// read with. Where that is another one it stays: the way from the store garbles bytes, and a copy of
-    /// those must not take the place of what may be whole.
+    /// Moves an object that was read with the digest `seen` to quarantine, and returns the digest
+    /// from the last read. The object is deleted only after its copy has been read back.
     ///
-    /// # Errors
-    /// As the store reports it. It is deleted only after its copy was read back.
+    /// If the digest differs from `seen`, the object stays in place: data is being corrupted in
+    /// transit, and a corrupt copy must not replace an object that may be intact.
     pub fn put_aside(&self, id: &BundleId, seen: &BundleId) -> Result<BundleId, BundleError> {
         let name = self.name(id);
         let mut found = self.copy(id, &name, &self.quarantine_name(id), seen)?;
@@ -243,14 +241,15 @@ impl BucketBundleStore {
         }
     }
 
-    /// Everything is there and compared: the object gets its name.
+    /// Creates the object once all data has been received and verified.
     fn publish(&self, id: &BundleId, sink: &mut Sink) -> Result<(), BundleError> {
         match sink {
             Sink::Whole(bytes) => {
                 let bytes = std::mem::take(bytes);
                 match self.bucket.put_new(&self.name(id), bytes.clone()).map_err(failed(id))? {
                     Put::Created => Ok(()),
-                    // Ours, of a request whose answer was lost, or a bad one: then it makes room.
+                    // The existing object is either from an earlier request whose response was
+                    // lost, or damaged, in which case it is replaced.
                     Put::Existed => match self.verify(id) {
                         Err(BundleError::Damaged { .. }) => {
                             self.quarantine(id)?;
@@ -260,7 +259,7 @@ impl BucketBundleStore {
                     },
                 }
             }
-            // Over whatever is there: under this name there is nothing but these bytes.
+            // Overwriting is safe, because this name can only ever refer to these bytes.
             Sink::Parts(writer) => match writer.take() {
                 Some(writer) => writer.finish().map_err(failed(id)),
                 None => Err(BundleError::NotBegun { id: *id }),
@@ -294,7 +293,7 @@ impl BundleStore for BucketBundleStore {
                 continue;
             }
             if upload.bytes > expected_bytes {
-                // Left by somebody who was mistaken about its length.
+                // Left over from an upload that declared the wrong length.
                 self.forget(id, &mut upload);
                 continue;
             }
@@ -316,7 +315,8 @@ impl BundleStore for BucketBundleStore {
                 whole.extend_from_slice(bytes);
                 Ok(())
             }
-            // Longer than announced when it was begun: it begins again, as what it is.
+            // The upload exceeds the length declared in `begin`. It must restart with the correct
+            // length.
             Sink::Whole(_) => {
                 let have = upload.bytes;
                 self.forget(id, &mut upload);
@@ -330,7 +330,7 @@ impl BundleStore for BucketBundleStore {
             Sink::Parts(None) => return Err(BundleError::NotBegun { id: *id }),
         };
         if let Err(error) = written {
-            // Nobody knows which parts arrived: from the beginning.
+            // It is unknown which parts arrived, so the upload must restart.
             self.forget(id, &mut upload);
             return Err(failed(id)(error));
         }
@@ -360,14 +360,14 @@ impl BundleStore for BucketBundleStore {
         let published = self.publish(id, &mut upload.sink);
         self.forget(id, &mut upload);
         published?;
-        // What the store gives back is what counts, not what it said to have taken.
+        // Verify by reading back, instead of trusting the store's acknowledgment.
         if let Err(error) = self.verify(id) {
             if matches!(error, BundleError::Damaged { .. }) {
                 self.quarantine(id)?;
             }
             return Err(error);
         }
-        // Replaced by a good one, if there was one.
+        // Any quarantined copy has now been replaced by an intact one.
         self.bucket.delete(&self.quarantine_name(id)).map_err(failed(id))
     }
 
@@ -419,7 +419,7 @@ impl BundleStore for BucketBundleStore {
     }
 
     fn delete(&self, id: &BundleId) -> Result<(), BundleError> {
-        // First what a reader would bring back.
+        // Delete the quarantined copy first, or a reader could restore it.
         self.bucket.delete(&self.quarantine_name(id)).map_err(failed(id))?;
         self.bucket.delete(&self.name(id)).map_err(failed(id))
     }
@@ -455,7 +455,7 @@ impl BundleStore for BucketBundleStore {
     }
 
     fn space(&self) -> Result<Space, BundleError> {
-        // A bucket has no end that anybody could ask for.
+        // A bucket has no capacity that can be queried.
         Ok(Space { free_bytes: u64::MAX, reserve_bytes: 0 })
     }
 }

@@ -1,14 +1,14 @@
-//! What every bundle store must do, whatever it is made of. Run by the tests of each: for the
-//! files, the object stores, and the faulty wrapper. It panics at the first difference.
+//! Conformance tests that every bundle store must pass. They run against the file store, the object
+//! stores and the fault-injecting wrapper.
 
 use proto_types::BundleId;
 
 use super::{BundleError, BundleStore, HeldBundle};
 
-/// Runs the whole suite, each case on a store of its own.
+/// Runs the whole suite, with a new store for each case.
 ///
 /// # Panics
-/// When the store does not conform: that is the answer.
+/// Panics at the first case that the store fails.
 pub fn run<S: BundleStore>(make: impl Fn() -> S) {
     an_upload_in_pieces_is_held_once_it_is_finished(&make());
     an_upload_resumes_where_it_stopped(&make());

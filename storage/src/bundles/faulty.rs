@@ -1,5 +1,7 @@
-//! A bundle store that misbehaves on request: errors, flipped bits, lost bundles. Product code
-//! runs over it in tests, to show that each is noticed; without faults it is its inner store.
+//! A fault-injecting bundle store that simulates errors, flipped bits and lost bundles.
+//!
+//! Tests run production code on it to show that each fault is detected. Without faults, it behaves
+//! like the store that it wraps.
 
 use std::collections::HashSet;
 use std::io;
@@ -10,7 +12,7 @@ use proto_types::BundleId;
 
 use super::{BundleError, BundleStore, HeldBundle, Space};
 
-/// A kind of call.
+/// The store operation that a fault applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Operation {
     /// `begin`.
@@ -19,7 +21,7 @@ pub enum Operation {
     Write,
     /// `finish`.
     Finish,
-    /// `read`, `read_range`, `verify`, and so `header`.
+    /// `read`, `read_range`, `verify`, and therefore `header`.
     Read,
     /// `delete`.
     Delete,
@@ -27,27 +29,26 @@ pub enum Operation {
     List,
 }
 
-/// Something that goes wrong.
+/// A fault to inject.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// The next call of that kind fails with an I/O error.
+    /// The next call of this operation fails with an I/O error.
     Error(Operation),
-    /// The next call of that kind fails for lack of space.
+    /// The next call of this operation fails because the disk is full.
     NoSpace(Operation),
-    /// The bit at this offset reads flipped from now on, for as long as the bundle is held.
+    /// Reads return a flipped bit at this offset for as long as this copy is stored.
     FlipBit {
-        /// The bundle.
         id: BundleId,
-        /// Bytes from its start.
+        /// Byte offset within the bundle.
         offset: u64,
     },
-    /// The next write reports success and never reaches the disk: zeros are there in its place.
+    /// The next write reports success but stores zeros.
     LoseWrite,
-    /// The bundle is gone, although it was acknowledged.
+    /// The bundle disappears although it was acknowledged.
     LoseBundle(BundleId),
 }
 
-/// Wraps a store and breaks what it is told to.
+/// Wraps a store and injects faults into its operations.
 #[derive(Debug)]
 pub struct FaultyBundleStore {
     inner: Arc<dyn BundleStore>,
@@ -62,13 +63,13 @@ struct Faults {
 }
 
 impl FaultyBundleStore {
-    /// Wraps a store; it works until told otherwise.
+    /// Wraps a store, with no faults initially.
     #[must_use]
     pub fn new(inner: Arc<dyn BundleStore>) -> Self {
         Self { inner, faults: Mutex::default() }
     }
 
-    /// Has something go wrong.
+    /// Injects a fault.
     pub fn inject(&self, fault: Fault) {
         let mut faults = self.lock();
         match fault {
@@ -111,7 +112,7 @@ impl FaultyBundleStore {
         if self.is_lost(id) { Err(BundleError::NotFound { id: *id }) } else { Ok(()) }
     }
 
-    /// A new copy has neither the old one's flipped bits nor its fate.
+    /// Clears a bundle's flipped bits and lost status, which do not apply to a new copy.
     fn heal(&self, id: &BundleId) {
         let mut faults = self.lock();
         faults.lost.remove(id);
@@ -134,7 +135,7 @@ impl BundleStore for FaultyBundleStore {
     fn begin(&self, id: &BundleId, expected_bytes: u64) -> Result<u64, BundleError> {
         self.step(Operation::Begin, id)?;
         if self.is_lost(id) {
-            // The inner store still has it; a lost bundle can be uploaded anew.
+            // The inner store still has the bundle. Delete it so that it can be uploaded again.
             self.inner.delete(id)?;
         }
         self.inner.begin(id, expected_bytes)

@@ -1,6 +1,9 @@
-//! Bundles as files: `ab/cd/<sha256>` below the data directory's `bundles/`, partial uploads in
-//! `partial/`, bad copies in `quarantine/`. The order is written in `docs/formats-storage.md`:
-//! directories made and synced, content synced, then renamed, then its directory synced.
+//! A bundle store on the local file system.
+//!
+//! Bundles are stored as `ab/cd/<sha256>` under `bundles/` in the data directory, partial uploads
+//! in `partial/`, and damaged copies in `quarantine/`. `docs/formats-storage.md` specifies the
+//! write order: create and sync the directories, sync the content, rename the file, and sync its
+//! directory.
 
 use std::collections::{HashMap, HashSet};
 use std::ffi::OsStr;
@@ -17,21 +20,24 @@ use crate::home::DataDir;
 
 pub(super) const PARTIAL: &str = "partial";
 const PARTIAL_SUFFIX: &str = ".part";
-/// Of what is put; removed at the next start like everything there that no upload can go on with.
+/// Suffix of the temporary files for `put`. Like all files in `partial/` that are not resumable
+/// uploads, they are removed at the next start.
 const PUT_SUFFIX: &str = ".put";
 const QUARANTINE: &str = "quarantine";
 const READ_BYTES: usize = 1 << 20;
-/// An upload goes to the disk in steps of this while the rest of it arrives, and leaves the cache: it
-/// is hardly ever read, its next step is written into the same memory, and the log's files stay.
+/// An upload is written back and evicted from the page cache in steps of this size while it is
+/// arriving. It is rarely read, the next step can reuse the memory, and the log's files stay
+/// cached.
 const WRITE_BACK_BYTES: u64 = 4 << 20;
-/// And is synced in steps of this: what a disk has in its own cache it keeps, too, while the rest
-/// arrives, and the sync at the end waits for one step.
+/// An upload is synced in steps of this size. The disk then flushes its own cache while more data
+/// arrives, and the final sync waits for only one step.
 const SYNC_BYTES: u64 = 8 << 20;
 
-/// How a [`FileBundleStore`] behaves.
+/// Options for a [`FileBundleStore`].
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct BundleOptions {
-    /// Bytes that stay free, for the log and the snapshots: new bundles are refused before.
+    /// Number of bytes kept free for the log and snapshots. Uploads that would use them are
+    /// rejected.
     pub reserve_bytes: u64,
 }
 
@@ -41,35 +47,37 @@ impl Default for BundleOptions {
     }
 }
 
-/// Bundles as files on the coordinator's disk.
+/// Stores bundles as files on the coordinator's disk.
 #[derive(Debug)]
 pub struct FileBundleStore {
     disk: Arc<dyn Disk>,
     root: PathBuf,
     options: BundleOptions,
-    /// Uploads begun in this process. The map's lock is held shortly; the upload's own lock while
-    /// its bytes move.
+    /// Uploads started by this process. The map's lock is held only briefly. Each upload's own lock
+    /// is held during its I/O.
     uploads: Mutex<HashMap<BundleId, Arc<Mutex<Upload>>>>,
-    /// By the directory that they are in. The map's lock is held shortly.
+    /// The state of subdirectories, keyed by parent directory. The map's lock is held only briefly.
     dirs: Mutex<HashMap<PathBuf, Arc<Mutex<Dirs>>>>,
-    /// Bundles under their own name, which could be neither synced nor taken back: not held,
-    /// whatever the directory shows, until that name is written anew.
+    /// Bundles whose final name could be neither synced nor removed. They are treated as not
+    /// stored, even though the file is visible, until the name is written again.
     doubted: Mutex<HashSet<BundleId>>,
-    /// Names that no sync has made durable yet.
+    /// Directory entries that have not been synced yet.
     pending: Pending,
-    /// Keeps the data directory's lock for as long as files may be written.
+    /// Holds the data directory's lock for as long as files may be written.
     _home: DataDir,
 }
 
-/// The directories in one directory: all `ab`, or all `cd` of one `ab`. The lock is held while one
-/// is made, so that a sync that fails is known before another of the same directory can succeed on
-/// what it forgot. Uploads into other directories need not wait for it.
+/// The subdirectories of one directory: all `ab`, or all `cd` within one `ab`.
+///
+/// The lock is held while a subdirectory is created. A failed sync is therefore recorded before
+/// another sync of the same directory can succeed without the entries that the kernel dropped.
+/// Uploads into other directories are not blocked.
 #[derive(Debug, Default)]
 struct Dirs {
-    /// Those whose names are known to be durable.
+    /// Subdirectories whose entries are known to be durable.
     durable: HashSet<PathBuf>,
-    /// A sync of names failed: a directory that is not known to be durable by now never will be,
-    /// since it is there already and making it again writes nothing.
+    /// Set after a directory sync fails. A subdirectory that is not durable by then never will be,
+    /// because it already exists and creating it again writes nothing.
     is_failed: bool,
 }
 
@@ -79,27 +87,27 @@ struct Upload {
     file: Box<dyn DiskFile>,
     path: PathBuf,
     bytes: u64,
-    /// The hash of all `bytes`, where this upload wrote them all; then `finish` need not read a
-    /// large bundle again. What an earlier upload or process wrote is read, and written again.
+    /// The running hash of all `bytes`, if this upload wrote them all, so that `finish` does not
+    /// have to reread a large bundle. Data from an earlier upload or process is read and rewritten
+    /// instead.
     hash: Option<Sha256>,
-    /// Finished or given up while somebody waited for the lock.
+    /// Set if the upload was finished or aborted while another thread waited for the lock.
     is_over: bool,
 }
 
 enum Begun {
-    /// It is here already, so many bytes.
+    /// The bundle is already stored, with this size.
     Held(u64),
-    /// It is being uploaded.
+    /// The bundle is being uploaded.
     Upload(Arc<Mutex<Upload>>),
 }
 
 impl FileBundleStore {
-    /// Opens the bundles of a data directory. What is visible is made durable first: a process
-    /// that died may have renamed a file and not lived to sync its directory, and from here on a
-    /// file under its name counts as held. Partial uploads stay, to be resumed.
+    /// Opens the bundle store in a data directory. Partial uploads are kept so that they can be
+    /// resumed.
     ///
-    /// # Errors
-    /// As the system reports it.
+    /// All visible files are made durable first. A crashed process may have renamed a file without
+    /// syncing its directory, and from now on any file under its final name is treated as stored.
     pub fn open(home: &DataDir, options: BundleOptions) -> Result<Self, BundleError> {
         let disk = Arc::clone(home.disk());
         let root = home.bundles_dir();
@@ -126,8 +134,8 @@ impl FileBundleStore {
         })
     }
 
-    /// The bundles of a data directory that is only read, as on a [`disk::ReadOnlyDisk`]: what is
-    /// visible counts as held, and nothing is made or removed.
+    /// Opens the bundle store of a read-only data directory, such as on a [`disk::ReadOnlyDisk`].
+    /// Every visible bundle is treated as stored, and nothing is created or removed.
     #[must_use]
     pub fn look(home: &DataDir) -> Self {
         Self {
@@ -146,7 +154,7 @@ impl FileBundleStore {
         path_in(&self.root, id)
     }
 
-    /// Notes a name that is about to change.
+    /// Records in the pending journal that a directory entry is about to change.
     fn note(&self, doubt: Doubt, path: &Path) -> Result<u64, BundleError> {
         self.pending.add(doubt, path).map_err(failed("record a pending write to", path))
     }
@@ -163,8 +171,9 @@ impl FileBundleStore {
         lock(&self.doubted).contains(id)
     }
 
-    /// The same of a name that is taken away. Not on a full disk, where this is what makes room: at worst
-    /// the bundle comes back with a power cut, and is deleted again.
+    /// Records that a directory entry is about to be removed. This is skipped on a full disk, where
+    /// the removal is needed to free space. At worst, the bundle reappears after a power loss and
+    /// is deleted again.
     fn note_removal(&self, path: &Path) -> Result<Option<u64>, BundleError> {
         match self.pending.add(Doubt::Name, path) {
             Err(error) if disk::is_no_space(&error) => Ok(None),
@@ -195,7 +204,8 @@ impl FileBundleStore {
         if let Some(upload) = uploads.get(id) {
             return Ok(Begun::Upload(Arc::clone(upload)));
         }
-        // Under the map's lock: an upload leaves the map only after the bundle has its name.
+        // Check under the map's lock: an upload leaves the map only after the bundle has its final
+        // name.
         if let Some(bytes) = self.size(id)? {
             return Ok(Begun::Held(bytes));
         }
@@ -225,20 +235,20 @@ impl FileBundleStore {
         if space.has_room_for(bytes) { Ok(()) } else { Err(no_space(id, space)) }
     }
 
-    /// Ends an upload for good and removes its file.
+    /// Discards an upload and removes its file.
     fn drop_upload(&self, id: &BundleId, upload: &mut Upload) -> Result<(), BundleError> {
         upload.is_over = true;
         lock(&self.uploads).remove(id);
         disk::remove_if_exists(&*self.disk, &upload.path).map_err(failed("remove", &upload.path))
     }
 
-    /// Makes `ab/cd` with every name on the way durable.
+    /// Creates `ab/cd` and makes both directory entries durable.
     fn ensure_dir(&self, dir: &Path) -> Result<(), BundleError> {
         self.ensure_name(disk::parent(dir))?;
         self.ensure_name(dir)
     }
 
-    /// Makes a directory with a durable name in one that is there.
+    /// Creates a subdirectory of an existing directory and makes its entry durable.
     fn ensure_name(&self, dir: &Path) -> Result<(), BundleError> {
         let parent = disk::parent(dir);
         let dirs = Arc::clone(lock(&self.dirs).entry(parent.to_owned()).or_default());
@@ -257,11 +267,11 @@ impl FileBundleStore {
         let change = if is_new { self.note(Doubt::Name, dir)? } else { 0 };
         self.disk.create_dir_all(dir).map_err(failed("create", dir))?;
         if let Err(error) = self.sync_dir(parent) {
-            // Without a file to sync by nothing was tried.
+            // If the process ran out of file descriptors, the sync was never attempted.
             let is_tried = !matches!(&error, BundleError::Io { source, .. } if disk::is_too_many_files(source));
             dirs.is_failed |= is_tried;
-            // What the kernel forgot no later sync writes, and the next process would take the name for
-            // durable: it is to make it anew.
+            // No later sync writes an entry that the kernel has dropped, and the next process would
+            // assume that it is durable. Remove the directory so that it is recreated.
             if is_new && let Err(error) = self.disk.remove_dir(dir) {
                 tracing::warn!(%error, dir = %dir.display(), "could not roll back an unsynced directory entry");
             }
@@ -284,15 +294,15 @@ impl FileBundleStore {
         let change = self.note(Doubt::Name, &path)?;
         self.disk.rename(&upload.path, &path).map_err(failed("rename", &upload.path))?;
         if let Err(error) = self.sync_dir(dir) {
-            // It must not count as held, now or after a restart of the process. Where it cannot be
-            // taken back, this process at least knows.
+            // The bundle must not be treated as stored, now or after a restart. If the file cannot
+            // be removed, at least this process remembers that.
             if self.disk.remove(&path).is_err() {
                 lock(&self.doubted).insert(*id);
             }
             return Err(error);
         }
         self.pending.settle(change);
-        // The rename has written the name anew, over whatever was there.
+        // The rename has rewritten the directory entry, replacing any unsynced one.
         lock(&self.doubted).remove(id);
         upload.is_over = true;
         lock(&self.uploads).remove(id);
@@ -309,17 +319,19 @@ impl BundleStore for FileBundleStore {
             };
             let mut upload = lock(&upload);
             if upload.is_over {
-                // Ended by another thread meanwhile: now it is held, or there is none.
+                // Another thread ended the upload in the meantime, so the bundle is now either
+                // stored or absent.
                 continue;
             }
             if upload.bytes > expected_bytes {
-                // Longer than the bundle: left by somebody who was mistaken about its length.
+                // Left over from an upload that declared the wrong length.
                 upload.file.truncate(0).map_err(failed("truncate", &upload.path))?;
                 upload.bytes = 0;
                 upload.hash = Some(Sha256::new());
             }
             self.check_room(id, expected_bytes - upload.bytes)?;
-            // Before the bytes: at the end somebody waits for every sync.
+            // Sync the directories now, because at the end of the upload every sync delays the
+            // client.
             let path = self.path(id);
             self.ensure_dir(disk::parent(&path)).map_err(|error| self.or_no_space(id, error))?;
             return Ok(upload.bytes);
@@ -355,8 +367,8 @@ impl BundleStore for FileBundleStore {
                 }
             }
             Err(error) => {
-                // A half-written end must not be taken for bytes that are there; and without
-                // room, what is there would only be in the way.
+                // Discard the upload: a partial write must not be mistaken for valid data, and on a
+                // full disk the file only wastes space.
                 self.drop_upload(id, &mut upload)?;
                 return Err(error);
             }
@@ -376,7 +388,7 @@ impl BundleStore for FileBundleStore {
         };
         let mut upload = lock(&upload);
         if upload.is_over {
-            // Somebody else ended it while this call waited.
+            // Another thread ended the upload while this call waited for the lock.
             return match self.size(id)? {
                 Some(have) if have == expected_bytes => Ok(()),
                 _ => Err(BundleError::NotBegun { id: *id }),
@@ -404,16 +416,16 @@ impl BundleStore for FileBundleStore {
             return Err(BundleError::WrongDigest { id: *id, found });
         }
         if let Err(error) = self.publish(id, &mut upload) {
-            // Begun anew by whoever repeats it: after a failed sync the kernel may have dropped
-            // what it could not write, and a second sync of this file must not be believed. Where
-            // it cannot be removed, whoever finds it writes it again.
+            // A retry must start over. After a failed sync the kernel may have dropped the
+            // unwritten pages, so a second sync of this file cannot be trusted. If the file cannot
+            // be removed, the next upload rewrites its contents.
             if let Err(error) = self.drop_upload(id, &mut upload) {
                 tracing::warn!(%error, bundle = %id, "could not remove a failed upload");
             }
             return Err(self.or_no_space(id, error));
         }
         upload.file.leave_cache();
-        // A bad copy that was put aside has been replaced; what cannot be removed does no harm.
+        // Any quarantined copy has now been replaced. Failing to remove it is harmless.
         if let Err(error) = disk::remove_if_exists(&*self.disk, &self.quarantine_path(id)) {
             tracing::warn!(%error, bundle = %id, "could not remove a damaged copy after replacing it");
         }
@@ -431,7 +443,8 @@ impl BundleStore for FileBundleStore {
             let mut changes = vec![self.pending.add(Doubt::Content, &path)?];
             match self.disk.rename(&temporary, &path) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => {
-                    // The first bundle of its directory, whose name `sync` makes durable as well.
+                    // This is the first bundle in its directory. `sync` also makes the new
+                    // directories durable.
                     let dir = disk::parent(&path);
                     for dir in [disk::parent(dir), dir] {
                         if !self.disk.exists(dir)? {
@@ -447,7 +460,7 @@ impl BundleStore for FileBundleStore {
             Ok(())
         });
         written.map_err(|source| self.refused(id, "write", &path, source))?;
-        // Written anew, over whatever was there.
+        // The directory entry has been rewritten, replacing any unsynced one.
         lock(&self.doubted).remove(id);
         Ok(())
     }
@@ -585,7 +598,7 @@ impl BundleStore for FileBundleStore {
 }
 
 impl FileBundleStore {
-    /// A new file with these bytes, whatever had the name.
+    /// Writes a new file, replacing any existing one.
     fn write_new(&self, path: &Path, bytes: &[u8]) -> io::Result<()> {
         let file = match self.disk.create(path) {
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => {
@@ -597,7 +610,7 @@ impl FileBundleStore {
         file.write_at(0, bytes)
     }
 
-    /// An error in the words for a full disk, where it is one.
+    /// Converts an I/O error caused by a full disk to `NoSpace`.
     fn or_no_space(&self, id: &BundleId, error: BundleError) -> BundleError {
         match error {
             BundleError::Io { action, path, source } => self.refused(id, action, &path, source),
@@ -640,9 +653,10 @@ fn digest_of(file: &dyn DiskFile, bytes: u64) -> io::Result<BundleId> {
     read_through(file, bytes, |_, _| Ok(()))
 }
 
-/// The digest of a file whose every byte is on its way to the disk again. Who wrote them before
-/// may have heard that they could not be synced: the kernel shows them still and would not write
-/// them, so that the next sync succeeds on nothing.
+/// Rewrites every byte of a file in place and returns its digest.
+///
+/// An earlier sync of the file may have failed. The kernel then still serves the pages but no
+/// longer writes them, so without a rewrite the next sync would succeed without storing them.
 pub(super) fn written_again(file: &dyn DiskFile, bytes: u64) -> io::Result<BundleId> {
     read_through(file, bytes, |offset, piece| file.write_at(offset, piece))
 }
@@ -683,13 +697,13 @@ fn sub_dirs(disk: &dyn Disk, dir: &Path) -> Result<Vec<PathBuf>, BundleError> {
     Ok(dirs.map(|entry| dir.join(entry.name)).collect())
 }
 
-/// Where a bundle is below the root.
+/// Returns a bundle's path under `root`.
 pub(super) fn path_in(root: &Path, id: &BundleId) -> PathBuf {
     let name = id.to_string();
     root.join(&name[..2]).join(&name[2..4]).join(&name)
 }
 
-/// Whether a name is that of a directory of bundles: two digits of theirs.
+/// Returns `true` if the name is that of a bundle directory: two hexadecimal digits.
 pub(super) fn is_bundle_dir(name: &OsStr) -> bool {
     name.len() == 2 && name.as_encoded_bytes().iter().all(u8::is_ascii_hexdigit)
 }
@@ -702,8 +716,8 @@ fn partial_id(name: &OsStr) -> Option<BundleId> {
     name.to_str()?.strip_suffix(PARTIAL_SUFFIX)?.parse().ok()
 }
 
-// A panic while an upload was held leaves at worst bytes that were written and not counted; the
-// next write lands on them, and the digest decides at the end.
+// Poisoning is ignored. At worst, a panic during an upload leaves bytes that were written but not
+// counted. The next write overwrites them, and the digest is verified at the end.
 pub(super) fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

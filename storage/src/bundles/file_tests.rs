@@ -1,3 +1,5 @@
+//! Tests for the file bundle store, including crashes, failed syncs and full disks.
+
 use std::time::{Duration, Instant};
 
 use proto_types::{FleetId, NodeId};
@@ -38,7 +40,7 @@ fn put(store: &dyn BundleStore, seed: u8, bytes: usize) -> (BundleId, Vec<u8>) {
 
 #[test]
 fn bundles_on_the_real_disk_conform() {
-    // The directory outlives the stores; removed when the test ends.
+    // The directory outlives the stores and is removed when the test ends.
     let directory = tempfile::tempdir().unwrap();
     let number = std::cell::Cell::new(0);
     conformance::run(|| {
@@ -180,7 +182,7 @@ fn bundles_the_reserve_is_kept_and_uploads_are_taken_again_once_there_is_room() 
         other => panic!("the reserve was touched: {other:?}"),
     }
     assert_eq!(store.partials().unwrap(), []);
-    // Room for the bundle, and for the notes of its directory's names.
+    // Enough space for the bundle and for the pending journal's directory records.
     disk.set_capacity(Some(used + 10_000 + 1_000 + 100));
     store.begin(&id, 1_000).unwrap();
     store.write(&id, 0, &content).unwrap();
@@ -194,7 +196,7 @@ fn bundles_without_space_end_in_no_space_and_leave_nothing_behind() {
     let (id, content) = content(6, 1_000);
     store.begin(&id, 1_000).unwrap();
     store.write(&id, 0, &content[..500]).unwrap();
-    // The disk says so itself, as it does when others fill it between the check and the write.
+    // The write itself fails, as it does when another process fills the disk after the space check.
     disk.fail_path(Operation::Write, "partial", io::ErrorKind::StorageFull, 1);
     let full = store.write(&id, 500, &content[500..]);
     assert!(matches!(full, Err(BundleError::NoSpace { .. })), "{full:?}");
@@ -238,7 +240,8 @@ fn bundles_a_failed_sync_is_not_believed_the_second_time() {
     assert_eq!(store.begin(&id, 100).unwrap(), 0, "all bytes are sent again");
 }
 
-/// Writes a bundle, has the sync that `fault` names fail and what it leaves stay where it is.
+/// Uploads a bundle whose sync `fault` fails, and makes the cleanup fail too, so that its file
+/// remains.
 fn fail_to_finish(disk: &SimDisk, store: &FileBundleStore, seed: u8, fault: Operation, at: &str) {
     let (id, content) = content(seed, 100);
     store.begin(&id, 100).unwrap();
@@ -254,7 +257,7 @@ fn dir_of(store: &FileBundleStore, seed: u8) -> String {
     disk::parent(&path).to_string_lossy().into_owned()
 }
 
-/// Uploads what a store says is missing, and takes the power away.
+/// Completes the upload, simulates a power loss and checks that the bundle survived.
 fn go_on_and_lose_power(disk: &SimDisk, store: FileBundleStore, seed: u8) {
     let (id, content) = content(seed, 100);
     let from = usize::try_from(store.begin(&id, 100).unwrap()).unwrap();
@@ -305,7 +308,7 @@ fn invariant_r2_no_bundle_is_taken_into_a_directory_that_could_not_be_synced() {
     let (old, _) = put(&store, 12, 100);
     let (id, _) = content(13, 100);
     let outer = disk::parent(Path::new(&dir_of(&store, 13))).to_owned();
-    // The first sync for this bundle that is of a directory: that of `bundles`, which got `ab`.
+    // Fail this bundle's first directory sync: that of `bundles` after `ab` is created.
     disk.fail_path(Operation::SyncDir, "/home/bundles", io::ErrorKind::Other, 1);
     store.begin(&id, 100).unwrap_err();
     assert!(!disk.exists(&outer).unwrap(), "the next process must not take its name for durable");
@@ -314,17 +317,17 @@ fn invariant_r2_no_bundle_is_taken_into_a_directory_that_could_not_be_synced() {
         let text = std::error::Error::source(&error).unwrap().to_string();
         assert!(text.contains("restart this coordinator"), "{text}");
     }
-    // Where the directory is known to be good, all is as before.
+    // Directories that are known to be durable still work.
     store.delete(&old).unwrap();
     put(&store, 12, 100);
-    // The next process makes the directory anew.
+    // The next process recreates the directory.
     drop(store);
     disk.crash(Loss::Nothing);
     go_on_and_lose_power(&disk, on_sim(&disk), 13);
 }
 
-/// A sync that fails forgets what others had made in that directory a moment before; they had not
-/// heard that it is durable, but the next process sees it and says that it holds it.
+/// A failed directory sync also drops entries that other writers have just created. Those entries
+/// were never reported as durable, but the next process sees them and treats the bundles as stored.
 #[test]
 fn invariant_r2_what_anothers_failed_sync_forgot_is_made_anew_by_the_next_process() {
     let disk = SimDisk::new();
@@ -336,13 +339,13 @@ fn invariant_r2_what_anothers_failed_sync_forgot_is_made_anew_by_the_next_proces
     store.delete(&removed).unwrap_err();
     disk.clear_faults();
     drop(store);
-    // The process is killed, its successor's first sync of everything fails, and only the next one
-    // starts.
+    // The process is killed, the next one fails its initial sync, and only the third one starts.
     disk.crash(Loss::Nothing);
     disk.fail_path(Operation::SyncAll, "/home/bundles", io::ErrorKind::Other, 1);
     FileBundleStore::open(&sim_home(&disk), NO_RESERVE).unwrap_err();
     let store = on_sim(&disk);
-    // Another one's sync of the directory that is to get the first one's.
+    // Another upload's sync fails on the parent of the directory just created for the second
+    // bundle.
     let (second, bytes_of_second) = content(22, 100);
     store.put(&second, &bytes_of_second).unwrap();
     disk.fail_path(Operation::SyncDir, "/home/bundles", io::ErrorKind::Other, 1);
@@ -411,7 +414,8 @@ fn bundles_many_threads_upload_at_once_also_the_same_bundle() {
         for thread in 0..4_u8 {
             let store = &store;
             scope.spawn(move || {
-                // Half of the bundles are the same for all threads: whoever is late resumes.
+                // All threads upload the same bundle half of the time, so a late thread resumes
+                // another's upload.
                 for n in 0..10_u8 {
                     let seed = if n % 2 == 0 { n } else { 100 + thread * 10 + n };
                     let (id, content) = content(seed, 30_000);

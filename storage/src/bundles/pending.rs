@@ -1,9 +1,12 @@
-//! Names of bundles that are being made or removed and are not known to be durable. A sync of a
-//! directory that fails forgets all of them, also those that others had made a moment before, and no
-//! later sync writes what it forgot: only the same name made anew does. The node ends then, so the
-//! next process has to know which names these are. It reads them here, in a file that is never
-//! synced itself: a killed process leaves it whole, and after a power cut nothing is in doubt, since
-//! what is there came from the disk.
+//! The `PENDING` journal of bundle directory entries that are being created or removed and are not
+//! yet known to be durable.
+//!
+//! A failed directory sync drops all such entries, including those that other writers have just
+//! created. No later sync writes them; only recreating the entry does. The node exits after such a
+//! failure, so the next process needs this journal to know which entries to recreate.
+//!
+//! The journal itself is never synced. It survives a killed process, and after a power loss it is
+//! not needed, because everything visible then came from the disk.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -17,21 +20,21 @@ use crate::disk::{self, Disk, DiskFile, EntryKind};
 
 const FILE: &str = "PENDING";
 const HEADER: &str = "strongroom pending names 1\n";
-/// What is put aside in `partial/` while its directory is made anew.
+/// Suffix of files that are moved to `partial/` while their directory is recreated.
 const ASIDE_SUFFIX: &str = ".aside";
-/// Rows of names that became durable long ago are dropped when the file is longer than this.
+/// When the journal exceeds this size, records of entries that are already durable are dropped.
 const BYTES_MAX: u64 = 16 << 10;
 
-/// What is in doubt of a name.
+/// The part of a file or directory that may not be durable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Doubt {
-    /// Whether it is there.
+    /// The directory entry.
     Name,
-    /// And what is in the file: it was not synced before it got its name.
+    /// The directory entry and the contents, because the file was renamed without being synced.
     Content,
 }
 
-/// The names in doubt, in memory and for the next process.
+/// Tracks entries that may not be durable, both in memory and in a file for the next process.
 #[derive(Debug)]
 pub(super) struct Pending {
     root: PathBuf,
@@ -41,9 +44,9 @@ pub(super) struct Pending {
 #[derive(Debug, Default)]
 struct Rows {
     file: Option<Box<dyn DiskFile>>,
-    /// Of the file.
+    /// Size of the journal file.
     bytes: u64,
-    /// That the names in doubt take.
+    /// Size of the records that are still needed.
     wanted: u64,
     changes: BTreeMap<u64, Change>,
     last: u64,
@@ -52,18 +55,18 @@ struct Rows {
 #[derive(Debug)]
 struct Change {
     row: String,
-    /// Counted as changes are; 0 as long as it may not be done.
+    /// The counter value at which the change completed, or 0 while it may be incomplete.
     done: u64,
 }
 
 impl Pending {
-    /// For a directory that is only read.
+    /// Creates a journal without a file, for a read-only directory.
     pub(super) fn none(root: &Path) -> Self {
         Self { root: root.to_owned(), rows: Mutex::default() }
     }
 
-    /// Makes anew what the process before left in doubt, brings everything to stable storage, and
-    /// begins with an empty file.
+    /// Recreates the entries that the previous process left pending, syncs the file system and
+    /// starts an empty journal.
     pub(super) fn open(disk: &dyn Disk, root: &Path) -> io::Result<Self> {
         let path = root.join(FILE);
         let file = match disk.open(&path) {
@@ -79,7 +82,7 @@ impl Pending {
         Ok(Self { root: root.to_owned(), rows: Mutex::new(rows) })
     }
 
-    /// Notes that a name is about to change. Returns the number of the change.
+    /// Records that an entry is about to change. Returns the change's number.
     pub(super) fn add(&self, doubt: Doubt, path: &Path) -> io::Result<u64> {
         let name = path.strip_prefix(&self.root).map_err(io::Error::other)?;
         let row = row(doubt, name);
@@ -104,7 +107,7 @@ impl Pending {
         Ok(number)
     }
 
-    /// A change was made, and waits for [`Pending::settle_done`].
+    /// Marks a change as complete but not yet synced. [`Pending::settle_done`] settles it.
     pub(super) fn done(&self, number: u64) {
         let mut rows = lock(&self.rows);
         rows.last += 1;
@@ -114,7 +117,8 @@ impl Pending {
         }
     }
 
-    /// A change is durable. Its row may stay for a while: to make a durable name anew does no harm.
+    /// Marks a change as durable. Its record may stay in the file for a while, because recreating a
+    /// durable entry is harmless.
     pub(super) fn settle(&self, number: u64) {
         let mut rows = lock(&self.rows);
         if let Some(change) = rows.changes.remove(&number) {
@@ -122,13 +126,14 @@ impl Pending {
         }
     }
 
-    /// What tells [`Pending::settle_done`] which changes were made before now.
+    /// Returns a checkpoint with which [`Pending::settle_done`] identifies the changes completed so
+    /// far.
     pub(super) fn now(&self) -> u64 {
         lock(&self.rows).last
     }
 
-    /// The whole file system was brought to stable storage: changes made before a moment are
-    /// durable.
+    /// Marks all changes completed up to the checkpoint `before` as durable, after a sync of the
+    /// whole file system.
     pub(super) fn settle_done(&self, before: u64) {
         let mut rows = lock(&self.rows);
         rows.changes.retain(|_, change| change.done == 0 || change.done > before);
@@ -157,8 +162,8 @@ fn row(doubt: Doubt, name: &Path) -> String {
     format!("{word} {}\n", name.display())
 }
 
-/// The rows that make sense. Others were cut by the end of the process, and are of names that are
-/// written again before them, or durable.
+/// Parses the well-formed records. Malformed ones were cut off when the process ended, and refer to
+/// entries that are either recorded earlier in the file or already durable.
 fn parse(content: &[u8]) -> BTreeSet<(Doubt, PathBuf)> {
     let rows = content.split(|byte| *byte == b'\n').filter_map(|row| {
         let (word, name) = std::str::from_utf8(row).ok()?.split_once(' ')?;
@@ -180,8 +185,9 @@ fn parse(content: &[u8]) -> BTreeSet<(Doubt, PathBuf)> {
     rows.collect()
 }
 
-/// Makes names anew, and directories with all that is in them. Nothing is synced before everything
-/// has its name again, and what a crash leaves aside is brought back by the next process.
+/// Recreates the pending entries, including directories with all their contents. The directories
+/// are not synced until every file has its name again. Files that a crash leaves in `partial/` are
+/// moved back by the next process.
 fn remake(disk: &dyn Disk, root: &Path, left: &BTreeSet<(Doubt, PathBuf)>) -> io::Result<()> {
     let partial = root.join(PARTIAL);
     let aside = |id: &BundleId| partial.join(format!("{id}{ASIDE_SUFFIX}"));
@@ -193,7 +199,7 @@ fn remake(disk: &dyn Disk, root: &Path, left: &BTreeSet<(Doubt, PathBuf)>) -> io
         match (disk.exists(&path)?, path.file_name().and_then(bundle_id)) {
             (false, Some(_)) => drop(gone.insert(path)),
             (false, None) => drop(gone_dirs.insert(path)),
-            // What the end of a process left of the loop below.
+            // An empty placeholder, left by a process that died in the last loop below.
             (true, Some(_)) if disk.open(&path)?.is_empty()? => {
                 disk.remove(&path)?;
                 gone.insert(path);
@@ -219,10 +225,10 @@ fn remake(disk: &dyn Disk, root: &Path, left: &BTreeSet<(Doubt, PathBuf)>) -> io
     for (id, path) in &files {
         disk.rename(path, &aside(id))?;
     }
-    // The inner ones first.
+    // Remove inner directories first.
     for dir in dirs.iter().rev() {
         match disk.remove_dir(dir) {
-            // What is not ours stays, and the name with it.
+            // A directory with foreign files is kept, along with its entry.
             Err(error) if error.kind() == io::ErrorKind::DirectoryNotEmpty => {}
             removed => removed?,
         }
@@ -233,15 +239,15 @@ fn remake(disk: &dyn Disk, root: &Path, left: &BTreeSet<(Doubt, PathBuf)>) -> io
         let path = super::file::path_in(root, &id);
         disk.create_dir_all(disk::parent(&path))?;
         disk.rename(&partial.join(&entry.name), &path)?;
-        // It was only aside.
+        // The file was only moved temporarily, not deleted.
         gone.remove(&path);
     }
     for dir in gone_dirs {
-        // That it was removed may be forgotten as well; an empty one does no harm.
+        // The directory's removal may have been dropped too. An empty directory is harmless.
         disk.create_dir_all(&dir)?;
     }
     for path in gone {
-        // A name that was taken away, and might come back: it is taken away anew.
+        // A removed entry could reappear, so create and remove it again.
         disk.create_dir_all(disk::parent(&path))?;
         drop(disk.create(&path)?);
         disk.remove(&path)?;

@@ -1,6 +1,7 @@
-//! The operating system's files, for looking only: nothing that goes through it changes a byte.
-//! Files are opened for reading, and whatever would write is refused as on a read-only file
-//! system, so that a path of code that should not write fails instead.
+//! Read-only access to the operating system's files.
+//!
+//! Files are opened for reading, and every write fails as it would on a read-only file system. Code
+//! that writes by mistake therefore fails instead of changing data.
 
 use std::fs::File;
 use std::io;
@@ -11,7 +12,7 @@ use rustix::fs::FlockOperation;
 use super::real::{RealFile, RealLock};
 use super::{Disk, DiskFile, DiskLock, Entry, RealDisk};
 
-/// [`RealDisk`], for reading only.
+/// A read-only variant of [`RealDisk`].
 #[derive(Debug, Clone, Copy, Default)]
 pub struct ReadOnlyDisk;
 
@@ -64,8 +65,8 @@ impl Disk for ReadOnlyDisk {
         RealDisk.free_bytes(dir)
     }
 
-    /// Shared with other readers; a writer's lock keeps it out, and it a writer. Where there is no
-    /// file to lock, nobody ever ran there, and none is made.
+    /// Takes a shared lock, which allows other readers but conflicts with a writer's lock. A
+    /// missing lock file means that no coordinator has run here, and it is not created.
     fn lock(&self, path: &Path) -> io::Result<Box<dyn DiskLock>> {
         match File::open(path) {
             Ok(file) => {

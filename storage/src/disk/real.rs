@@ -1,5 +1,7 @@
-//! [`Disk`] on the operating system: std for names, rustix for fdatasync, syncfs, flock and free
-//! space. The one place of this package where time passes, so sync durations are measured here.
+//! The [`Disk`] implementation for the operating system. It uses `std` for path operations and
+//! rustix for fdatasync, syncfs, flock and free space.
+//!
+//! Sync durations are measured here, because only this implementation takes real time.
 
 use std::fs::{File, OpenOptions};
 use std::io;
@@ -11,19 +13,17 @@ use rustix::fs::FlockOperation;
 
 use super::{Disk, DiskFile, DiskLock, Entry, EntryKind};
 
-/// Seconds that one sync took, by `kind` (`data`, `file`, `directory`, `filesystem`).
+/// Name of the histogram of sync durations in seconds, by `kind` (`data`, `file`, `directory`,
+/// `filesystem`).
 pub const METRIC_SYNC_SECONDS: &str = "strongroom_disk_sync_seconds";
 
-/// Opens a synced file again for reading what the disk has, and not what memory still has of it.
-/// Best effort: where the system keeps it in memory all the same, it is read from there.
-///
-/// # Errors
-/// When it cannot be opened.
+/// Reopens a synced file after evicting it from the page cache, so that reads come from the disk.
+/// This is best effort: the kernel may still serve them from memory.
 pub fn reopen_from_disk(synced: File, path: &Path) -> io::Result<File> {
     let _ = rustix::fs::fadvise(&synced, 0, None, rustix::fs::Advice::DontNeed);
     drop(synced);
     let file = File::open(path)?;
-    // More is read ahead while what came is looked at.
+    // Increase readahead, so that I/O overlaps with processing.
     let _ = rustix::fs::fadvise(&file, 0, None, rustix::fs::Advice::Sequential);
     Ok(file)
 }
@@ -64,7 +64,7 @@ impl Disk for RealDisk {
             let entry = entry?;
             let metadata = match entry.metadata() {
                 Ok(metadata) => metadata,
-                // Removed between the two calls.
+                // The entry was removed between the two calls.
                 Err(error) if error.kind() == io::ErrorKind::NotFound => continue,
                 Err(error) => return Err(error),
             };
@@ -97,7 +97,8 @@ impl Disk for RealDisk {
 
     fn free_bytes(&self, dir: &Path) -> io::Result<u64> {
         let stat = rustix::fs::statvfs(dir)?;
-        // Where hardly a file more can be made, bytes are no room. Some file systems count no files.
+        // Free bytes are useless when inodes are nearly exhausted. Some file systems do not report
+        // inodes.
         let has_files_left = stat.f_files == 0 || stat.f_favail > stat.f_files / 100;
         Ok(if has_files_left { stat.f_bavail.saturating_mul(stat.f_frsize) } else { 0 })
     }
@@ -130,7 +131,7 @@ impl DiskFile for RealFile {
 
     fn allocate(&self, bytes: u64) -> io::Result<()> {
         match rustix::fs::fallocate(&self.0, rustix::fs::FallocateFlags::empty(), 0, bytes) {
-            // Not every file system can.
+            // Not every file system supports `fallocate`.
             Err(rustix::io::Errno::OPNOTSUPP | rustix::io::Errno::NOSYS) => {
                 super::write_zeros(self, 0, bytes)
             }
@@ -139,8 +140,8 @@ impl DiskFile for RealFile {
     }
 
     fn leave_cache(&self) {
-        // Linux begins to write dirty pages that it is told will not be needed (mm/fadvise.c), and drops
-        // only those that were clean. `None`: to the end.
+        // On `DONTNEED`, Linux starts writing dirty pages and drops only the clean ones
+        // (mm/fadvise.c). `None` extends the range to the end of the file.
         let _ = rustix::fs::fadvise(&self.0, 0, None, rustix::fs::Advice::DontNeed);
     }
 
@@ -170,7 +171,7 @@ impl DiskFile for RealFile {
     }
 }
 
-/// The descriptor holds the lock; closing it gives the lock back.
+/// An `flock` that is released when its file descriptor is closed.
 #[derive(Debug)]
 pub(super) struct RealLock {
     _file: File,

@@ -1,8 +1,11 @@
-//! Room on a disk that no other program can take: files of the data directory that hold nothing. Where a write, a
-//! new file or a new name finds no space, one of them is removed and it is tried again, until none is left.
+//! Reserves disk space with placeholder files in the data directory, so that other programs cannot
+//! use it.
 //!
-//! That is no second attempt at something that failed half way: what is refused for lack of space was not begun, or
-//! is written whole again. A sync is never repeated, whatever it says.
+//! When a write, a file creation or a rename fails on a full disk, one placeholder is removed and
+//! the operation is retried, until none is left.
+//!
+//! These retries are safe, because the operation either never started or is repeated in full. A
+//! sync is never retried, regardless of its error.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -11,12 +14,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use super::{Disk, DiskFile, DiskLock, Entry, is_no_space, remove_if_exists};
 
-/// In so many files the room is kept. Each is a file less to make where a disk has no inodes left.
+/// Number of placeholder files. Each also reserves an inode.
 const PIECES: u64 = 16;
-/// Their names are this and a number.
+/// Name prefix of the placeholder files, followed by a number.
 pub(super) const PIECE: &str = "RESERVE-";
 
-/// A disk whose writers have room of their own on it. Clones are the same.
+/// A disk with reserved space for its writers. Clones share the reserve.
 #[derive(Debug, Clone)]
 pub struct ReservedDisk {
     inner: Arc<Inner>,
@@ -27,13 +30,13 @@ struct Inner {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     piece_bytes: u64,
-    /// The last thing that needed space found none, here or kept.
+    /// Set if the last operation that needed space failed with the reserve exhausted.
     is_out_of_room: AtomicBool,
 }
 
 impl ReservedDisk {
-    /// Keeps so many bytes in a directory, once [`ReservedDisk::hold`] is called. What is there already is used
-    /// from the first write on.
+    /// Creates a disk that reserves `bytes` in `dir` once [`ReservedDisk::hold`] is called.
+    /// Existing placeholders can be used from the first write.
     #[must_use]
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, bytes: u64) -> Self {
         let (dir, piece_bytes) = (dir.to_owned(), bytes / PIECES);
@@ -41,29 +44,27 @@ impl ReservedDisk {
         Self { inner: Arc::new(Inner { disk, dir, piece_bytes, is_out_of_room }) }
     }
 
-    /// The directory that the room is kept in.
+    /// Returns the directory that contains the placeholders.
     #[must_use]
     pub fn dir(&self) -> &Path {
         &self.inner.dir
     }
 
-    /// Whether a write has failed for want of space, and none has found any since.
+    /// Returns `true` if a write has failed on a full disk and none has succeeded since.
     #[must_use]
     pub fn is_out_of_room(&self) -> bool {
         self.inner.is_out_of_room.load(Ordering::Relaxed)
     }
 
-    /// Something that writes without this disk found no space: gives up a part of the room, for when it is begun anew.
+    /// Records that a writer that bypasses this disk ran out of space, and releases part of the
+    /// reserve for its next attempt.
     pub fn note_full(&self) {
         let _ = self.give();
         self.inner.is_out_of_room.store(true, Ordering::Relaxed);
     }
 
-    /// Takes what is missing of the room, as far as `spare_bytes` stay free beside it. Needs no sync: what a crash
-    /// takes of it is taken again.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Replenishes the reserve, as long as `spare_bytes` remain free. It needs no sync, because
+    /// placeholders lost in a crash are recreated.
     pub fn hold(&self, spare_bytes: u64) -> io::Result<()> {
         let Inner { disk, dir, piece_bytes, .. } = &*self.inner;
         let there = disk.list(dir)?;
@@ -73,7 +74,7 @@ impl ReservedDisk {
             if found.is_some_and(|entry| entry.bytes == *piece_bytes) {
                 continue;
             }
-            // Cut short by a crash, or of another config.
+            // The placeholder was truncated by a crash, or created with a different config.
             if found.is_some() {
                 disk.remove(&path)?;
             }
@@ -92,7 +93,8 @@ impl ReservedDisk {
         Ok(())
     }
 
-    /// Gives a part of the room up, for a writer that finds none; false where nothing is left of it.
+    /// Releases one placeholder for a writer that ran out of space. Returns `false` if none is
+    /// left.
     #[must_use]
     pub fn give(&self) -> bool {
         self.inner.give()
@@ -108,7 +110,7 @@ impl Inner {
         (0..PIECES).rev().any(|number| self.disk.remove(&self.piece(number)).is_ok())
     }
 
-    /// Does what needs space, with the room that is kept where there is no other.
+    /// Runs an operation, releasing placeholders and retrying while the disk is full.
     fn with_room<T>(&self, mut act: impl FnMut() -> io::Result<T>) -> io::Result<T> {
         loop {
             match act() {
@@ -127,7 +129,7 @@ impl Inner {
         }
     }
 
-    /// Notes a sync that found no space, which is the end of it.
+    /// Records a sync that failed on a full disk. It is not retried.
     fn synced(&self, result: io::Result<()>) -> io::Result<()> {
         result.inspect_err(|error| {
             if is_no_space(error) {
@@ -245,7 +247,7 @@ mod tests {
     use super::*;
     use crate::disk::sim::{Operation, SimDisk};
 
-    /// A disk of 1,000 bytes, 160 of which are kept.
+    /// Creates a 1,000-byte disk with 160 bytes reserved.
     fn disk() -> (SimDisk, ReservedDisk) {
         let sim = SimDisk::new();
         sim.create_dir_all(Path::new("/d")).unwrap();
@@ -259,7 +261,7 @@ mod tests {
         sim.free_bytes(Path::new("/d")).unwrap()
     }
 
-    /// Others write until nothing goes any more.
+    /// Simulates other programs filling the disk.
     fn fill(sim: &SimDisk) {
         let name = format!("/d/others-{}", sim.operations());
         sim.create(Path::new(&name)).unwrap().write_at(0, &vec![1; free(sim) as usize]).unwrap();
@@ -273,7 +275,7 @@ mod tests {
         let file = disk.create(Path::new("/d/log")).unwrap();
         fill(&sim);
         sim.create(Path::new("/d/x")).unwrap().write_at(0, b"x").unwrap_err();
-        // Others take each time what is left over.
+        // After each write, other programs take the remaining space.
         let mut written = 0;
         while file.write_at(written, b"seven b").is_ok() {
             assert!(!disk.is_out_of_room());
@@ -282,7 +284,8 @@ mod tests {
         }
         assert_eq!(written, 16 * 7);
         assert!(disk.is_out_of_room());
-        // Room again: the write goes through, and the reserve is taken again, but not from what must stay free.
+        // Once space is free, the write succeeds and the reserve is replenished, leaving the spare
+        // bytes free.
         for path in sim.files().iter().filter(|path| path.to_string_lossy().contains("others")) {
             sim.remove(path).unwrap();
         }

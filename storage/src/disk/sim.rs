@@ -1,9 +1,13 @@
-//! A disk in memory for crash suites and simulations. It keeps apart what was written and what
-//! was synced, and on [`SimDisk::crash`] forgets what the given [`Loss`] says; it can fail any
-//! operation, lie about a sync, run full, and rot. Stricter than most real file systems: a name is
-//! durable only after a sync of its directory, a length only after a sync of the file, and a sync
-//! that failed has forgotten what it was to write: readers still see it, and the next sync of it
-//! succeeds without bringing it anywhere, as with Linux' page cache after an I/O error.
+//! An in-memory disk for crash tests and simulations.
+//!
+//! It tracks written and synced data separately, and [`SimDisk::crash`] discards data according to
+//! a [`Loss`]. It can fail any operation, skip a sync while reporting success, run out of space,
+//! and corrupt data.
+//!
+//! It is stricter than most real file systems. A directory entry is durable only after a sync of
+//! its directory, and a file's length only after a sync of the file. A failed sync drops its
+//! pending changes, like the Linux page cache after an I/O error: readers still see them, but the
+//! next sync succeeds without writing them.
 
 mod file;
 mod state;
@@ -18,31 +22,31 @@ use super::{Disk, DiskFile, DiskLock, Entry};
 use file::{SimFile, SimLock};
 use state::State;
 
-/// The disk. Clones are the same disk.
+/// A simulated disk. Clones share the same state.
 #[derive(Debug, Clone, Default)]
 pub struct SimDisk {
     state: Arc<Mutex<State>>,
 }
 
-/// What a crash takes away.
+/// The data that a crash loses.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Loss {
-    /// Nothing: the process was killed, the kernel wrote everything it had been given.
+    /// Nothing is lost. The process was killed, but the kernel keeps all its writes.
     Nothing,
-    /// All that was not synced: the power went.
+    /// All unsynced data is lost, as in a power failure.
     Unsynced,
-    /// All that was not synced, except that of each file's unsynced writes all but the last
-    /// arrived, and of the last so many bytes.
+    /// A power failure with a torn write. Of each file's unsynced writes, all but the last survive,
+    /// and the last survives in part. Unsynced directory entries are lost.
     TornLastWrite {
-        /// Bytes of the last write that arrived.
+        /// Number of bytes of the last write that survive.
         kept_bytes: usize,
     },
 }
 
-/// A kind of operation, for injected faults.
+/// The kind of operation that an injected fault applies to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Operation {
-    /// Making a file or directory.
+    /// Creating a file or directory.
     Create,
     /// Opening a file.
     Open,
@@ -62,97 +66,95 @@ pub enum Operation {
     SyncAll,
 }
 
-/// One sync that was asked for, in order.
+/// A record of one requested sync.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SyncCall {
-    /// Which of the disk's operations it was (see [`SimDisk::operations`]).
+    /// The operation's number (see [`SimDisk::operations`]).
     pub number: u64,
-    /// Of what kind.
+    /// The kind of sync.
     pub operation: Operation,
-    /// Of what.
+    /// The synced path.
     pub path: PathBuf,
-    /// What was going on, as [`SimDisk::label`] said.
+    /// The label that was set with [`SimDisk::label`] at the time.
     pub during: &'static str,
 }
 
 impl SimDisk {
-    /// An empty disk without a limit.
+    /// Creates an empty disk with unlimited capacity.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Cuts the power, or kills the process: files and names become what is durable, and the
-    /// handles and locks from before fail from now on. Faults set up for paths are gone.
+    /// Simulates a power failure or a killed process, losing data as `loss` specifies. Existing
+    /// handles and locks become invalid, and path faults are cleared.
     pub fn crash(&self, loss: Loss) {
         self.lock().crash(loss);
     }
 
-    /// Has the operation of that number (from 1, counted since the disk was made; see
-    /// [`SimDisk::operations`]) and all after it fail, as if the power went just before it. Ended
-    /// by the crash that follows.
+    /// Makes the operation with this number and all later ones fail until the next crash, as if the
+    /// power failed just before it. Numbers start at 1 when the disk is created; see
+    /// [`SimDisk::operations`].
     pub fn fail_from(&self, number: u64) {
         self.lock().fail_from = Some(number);
     }
 
-    /// Operations that changed or synced something since the disk was made.
+    /// Returns the number of modifying or syncing operations since the disk was created.
     #[must_use]
     pub fn operations(&self) -> u64 {
         self.lock().operations
     }
 
-    /// Fails the next `times` operations of a kind on paths that contain `fragment`. A sync that
-    /// fails so forgets what it was to write.
+    /// Makes the next `times` operations of this kind fail on paths that contain `fragment`. A sync
+    /// that fails this way drops its pending changes.
     pub fn fail_path(&self, operation: Operation, fragment: &str, kind: io::ErrorKind, times: u64) {
         self.lock().add_fault(operation, fragment, kind, times);
     }
 
-    /// Has the process die just before its next operation of that kind on a path that contains
-    /// `fragment`: that one and all after it fail, until [`SimDisk::crash`].
+    /// Kills the process just before its next operation of this kind on a path that contains
+    /// `fragment`. That operation and all later ones fail until [`SimDisk::crash`].
     pub fn kill_at(&self, operation: Operation, fragment: &str) {
         self.lock().kill_at = Some((operation, fragment.to_owned()));
     }
 
-    /// Takes back the faults of [`SimDisk::fail_path`] and [`SimDisk::kill_at`] that have not come
-    /// yet.
+    /// Cancels the faults from [`SimDisk::fail_path`] and [`SimDisk::kill_at`] that have not
+    /// triggered yet.
     pub fn clear_faults(&self) {
         let mut state = self.lock();
         state.faults.clear();
         state.kill_at = None;
     }
 
-    /// Has the `number`-th sync of any kind (from 0, counted since the disk was made) do nothing,
-    /// yet report success.
+    /// Makes the sync with this index report success without doing anything. Syncs of all kinds are
+    /// counted from 0, since the disk was created.
     pub fn ignore_sync(&self, number: usize) {
         self.lock().ignored_sync = Some(number);
     }
 
-    /// Says what is going on from now on, to tell syncs of one path apart.
+    /// Sets the label for subsequent syncs, to distinguish syncs of the same path.
     pub fn label(&self, during: &'static str) {
         self.lock().during = during;
     }
 
-    /// The syncs so far.
+    /// Returns all syncs so far, in order.
     #[must_use]
     pub fn syncs(&self) -> Vec<SyncCall> {
         self.lock().syncs.clone()
     }
 
-    /// The names of all steps so far ([`super::steps`]).
+    /// Returns the names of all steps so far ([`super::steps`]).
     #[must_use]
     pub fn steps(&self) -> BTreeSet<String> {
         self.lock().steps.clone()
     }
 
-    /// Limits the disk to so many bytes of content; writes beyond fail with `StorageFull`.
+    /// Limits the total size of all files. Writes beyond it fail with `StorageFull`.
     pub fn set_capacity(&self, bytes: Option<u64>) {
         self.lock().capacity = bytes;
     }
 
-    /// Flips one bit of a file, on the platter and in the cache.
-    ///
-    /// # Errors
-    /// `NotFound` when there is no such file, `UnexpectedEof` when it is shorter.
+    /// Flips one bit of a file, both on the disk and in the cache. Fails with `NotFound` if the
+    /// file does not exist, or `UnexpectedEof` if it is too short.
     pub fn flip_bit(&self, path: &Path, offset: u64, bit: u8) -> io::Result<()> {
         self.lock().rot(path, |content| {
             let at = usize::try_from(offset).map_err(io::Error::other)?;
@@ -162,10 +164,8 @@ impl SimDisk {
         })
     }
 
-    /// Replaces a file's content, on the platter and in the cache.
-    ///
-    /// # Errors
-    /// `NotFound` when there is no such file.
+    /// Replaces a file's contents, both on the disk and in the cache. Fails with `NotFound` if the
+    /// file does not exist.
     pub fn overwrite(&self, path: &Path, content: &[u8]) -> io::Result<()> {
         self.lock().rot(path, |old| {
             *old = content.to_vec();
@@ -173,21 +173,19 @@ impl SimDisk {
         })
     }
 
-    /// A file's content as readers see it now.
-    ///
-    /// # Errors
-    /// `NotFound` when there is no such file.
+    /// Returns a file's contents as readers currently see them. Fails with `NotFound` if the file
+    /// does not exist.
     pub fn content(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.lock().content(path)
     }
 
-    /// All files as readers see them now, in the order of their paths.
+    /// Returns the paths of all currently visible files, sorted.
     #[must_use]
     pub fn files(&self) -> Vec<PathBuf> {
         self.lock().files()
     }
 
-    /// A disk of its own with the same content, all of it durable, and no faults.
+    /// Returns an independent copy with the same contents, all durable, and no faults.
     #[must_use]
     pub fn fork(&self) -> Self {
         Self { state: Arc::new(Mutex::new(self.lock().fork())) }

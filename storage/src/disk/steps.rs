@@ -1,35 +1,36 @@
-//! Names for the durable steps of a coordinator: each thing that is done to a kind of file, such as
-//! `sync segment` or `rename upload to bundle`. Tests end a process before and after each of them: over
-//! the simulated disk all, over real processes by what the system is asked for. The product itself
-//! never looks here.
+//! Names for a coordinator's durable file operations, such as `sync segment` or
+//! `rename upload to bundle`.
+//!
+//! Crash tests stop a process before and after these steps: all of them on the simulated disk, and
+//! in real processes by observing system calls. Production code does not use this module.
 
 use std::path::Path;
 
-/// What is done.
+/// A kind of file operation.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Action {
-    /// A new file.
+    /// Creates a file.
     Create,
-    /// A directory, which may be there already.
+    /// Creates a directory, which may already exist.
     MakeDirectory,
-    /// Bytes.
+    /// Writes to a file.
     Write,
-    /// Another length.
+    /// Changes a file's length.
     Truncate,
-    /// Another name.
+    /// Renames a file.
     Rename,
-    /// No name.
+    /// Removes a file.
     Remove,
-    /// Content to stable storage.
+    /// Syncs a file's contents.
     Sync,
-    /// Names to stable storage.
+    /// Syncs a directory's entries.
     SyncDirectory,
-    /// All to stable storage.
+    /// Syncs the whole file system.
     SyncFileSystem,
 }
 
-/// Every step that a coordinator's files go through. One that is not here has no crash test: the
-/// suites compare this list with what they see.
+/// All steps that a coordinator performs on its files. The crash test suites compare this list with
+/// the steps that they observe, because an unlisted step has no crash test.
 pub const ALL: [&str; 88] = [
     "create HOME.tmp",
     "create audit segment.tmp",
@@ -121,7 +122,7 @@ pub const ALL: [&str; 88] = [
     "write upload",
 ];
 
-/// The name of a step; of a kind of file that is not known here, with the file's own.
+/// Returns a step's name. For an unknown kind of file, it includes the file's name.
 #[must_use]
 pub fn name(action: Action, path: &Path, to: Option<&Path>) -> String {
     let verb = match action {
@@ -153,12 +154,12 @@ fn directory(path: &Path) -> &str {
     match last(path) {
         name @ ("audit" | "bundles" | "log" | "partial" | "quarantine" | "snapshots") => name,
         name if is_hex(name, 2) => "of bundles",
-        // The data directory itself, and the one it is in.
+        // The data directory or its parent.
         _ => "data",
     }
 }
 
-/// What a file is, by its name and that of its directory (`docs/formats-storage.md`).
+/// Classifies a file by its name and its directory's name (`docs/formats-storage.md`).
 #[must_use]
 pub fn kind(path: &Path) -> String {
     let (name, parent) = (last(path), path.parent().map_or("", last));

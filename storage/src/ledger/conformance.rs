@@ -1,14 +1,14 @@
-//! What every ledger must do. Run by the tests of each. It panics at the first difference.
+//! Conformance tests that every ledger implementation must pass.
 
 use proto_types::{BundleId, LeaseId, LogTime};
 
 use super::{BundleRow, Ledger, RebuildReport, RepairReason, RepairRow, UploadClaim};
 use crate::bundles::HeldBundle;
 
-/// Runs the whole suite, each case on a ledger of its own.
+/// Runs the whole suite, with a new ledger for each case.
 ///
 /// # Panics
-/// When the ledger does not conform: that is the answer.
+/// Panics at the first case that the ledger fails.
 pub fn run<L: Ledger>(make: impl Fn() -> L) {
     bundles_are_kept_in_order(&make());
     scrubs_are_noted_for_what_is_held(&make());

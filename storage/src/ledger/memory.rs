@@ -1,6 +1,7 @@
-//! The ledger's twin in memory, for simulations and tests. Nothing of it outlives the process,
-//! which is a state every coordinator must be able to start from; and it can forget what was not
-//! flushed, as a disk does that loses its power.
+//! An in-memory ledger for simulations and tests.
+//!
+//! It starts empty, which every coordinator must be able to handle. It can also discard unflushed
+//! writes to simulate a power loss.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -9,11 +10,11 @@ use proto_types::{BundleId, LeaseId, LogTime};
 
 use super::{BundleRow, Ledger, LedgerError, RepairRow, UploadClaim};
 
-/// A ledger in memory.
+/// An in-memory ledger.
 #[derive(Debug, Default)]
 pub struct MemoryLedger {
     books: Mutex<Books>,
-    /// As of the last flush.
+    /// The contents as of the last flush.
     flushed: Mutex<Books>,
 }
 
@@ -25,13 +26,13 @@ struct Books {
 }
 
 impl MemoryLedger {
-    /// An empty ledger.
+    /// Creates an empty ledger.
     #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
-    /// Goes back to what was there at the last flush.
+    /// Discards all writes since the last flush.
     pub fn lose_unflushed(&self) {
         let flushed = lock(&self.flushed).clone();
         *self.lock() = flushed;

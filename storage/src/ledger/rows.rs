@@ -1,5 +1,5 @@
-//! The bytes of the ledger's keys and values. Every value begins with a version byte; ids in keys
-//! keep their order.
+//! Binary encoding of the ledger's keys and values. Every value starts with a version byte, and
+//! keys sort in ID order.
 
 use proto_types::{BundleId, LeaseId, LogTime};
 
@@ -7,7 +7,7 @@ use super::{BundleRow, RepairReason, RepairRow, UploadClaim};
 
 const ROW_VERSION: u8 = 1;
 
-// version bytes:u64 scrubbed:u64, where 0 is never: nothing was ever scrubbed in 1970
+// Layout: version bytes:u64 scrubbed:u64. A scrub time of 0 means never.
 pub(super) fn encode_bundle(row: BundleRow) -> Vec<u8> {
     let scrubbed = row.last_scrubbed.map_or(0, LogTime::as_millis);
     [&[ROW_VERSION][..], &row.bytes.to_le_bytes(), &scrubbed.to_le_bytes()].concat()
@@ -23,7 +23,7 @@ pub(super) fn claim_key(lease: &LeaseId, bundle: &BundleId) -> Vec<u8> {
     [&lease.as_bytes()[..], bundle.as_bytes()].concat()
 }
 
-// version bytes:u64
+// Layout: version bytes:u64
 pub(super) fn encode_claim(claim: UploadClaim) -> Vec<u8> {
     [&[ROW_VERSION][..], &claim.bytes.to_le_bytes()].concat()
 }
@@ -38,7 +38,7 @@ pub(super) fn decode_claim(key: &[u8], value: &[u8]) -> Option<UploadClaim> {
     })
 }
 
-// version reason:u64 since:u64
+// Layout: version reason:u64 since:u64
 pub(super) fn encode_repair(row: RepairRow) -> Vec<u8> {
     let reason: u64 = match row.reason {
         RepairReason::Missing => 1,

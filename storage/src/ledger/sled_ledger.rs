@@ -1,6 +1,8 @@
-//! The ledger on sled 0.34. What sled does not do by itself is done here: it never fsyncs on
-//! flush, and a damaged file may panic at open (decision 0001). Either way the answer is to
-//! rebuild, which is why nothing but the ledger is here.
+//! The on-disk ledger, built on sled 0.34.
+//!
+//! This module works around two limitations of sled: its flush does not fsync, and opening a
+//! damaged file may panic (decision 0001). The remedy for data loss is a rebuild, which is why sled
+//! is used only for the ledger.
 
 use std::fs::File;
 use std::panic::{AssertUnwindSafe, catch_unwind};
@@ -11,19 +13,22 @@ use proto_types::{BundleId, LeaseId, LogTime};
 use super::{BundleRow, Ledger, LedgerError, RepairRow, UploadClaim, rows};
 use crate::home::DataDir;
 
-/// sled's default is 1 GiB; the ledger of 100,000 bundles is some 10 MiB, and hardly read.
+/// Size of sled's cache, which defaults to 1 GiB. A ledger of 100,000 bundles takes about 10 MiB
+/// and is rarely read.
 const CACHE_BYTES: u64 = 4 << 20;
-/// sled cleans and syncs its file so often, whether anything changed or not: twice a second by default,
-/// which idle disks and busy logs both feel. What has to be there is flushed by who says so.
+/// Interval at which sled cleans and syncs its file, even if nothing has changed. The default of
+/// 500 ms puts load on idle disks and slows a busy Raft log. Callers that need durability flush
+/// explicitly.
 const SYNC_EVERY_MILLIS: u64 = 10_000;
-/// The one file that holds everything while values stay far below sled's blob threshold.
+/// sled's main file. It holds all data, because values are far below sled's blob threshold.
 const DATABASE_FILE: &str = "db";
 
-/// The ledger on disk.
+/// The on-disk ledger.
 #[derive(Debug)]
 pub struct SledLedger {
     path: PathBuf,
-    /// Kept for `sync_data` of our own; the inode is what counts, not sled's descriptor.
+    /// A separate handle for fdatasync, which acts on the inode and so does not need sled's
+    /// descriptor.
     file: File,
     db: sled::Db,
     bundles: sled::Tree,
@@ -32,26 +37,26 @@ pub struct SledLedger {
     _home: DataDir,
 }
 
-/// What opening a ledger came to. In either case [`Ledger::rebuild_from`] follows.
+/// The outcome of opening a ledger. Call [`Ledger::rebuild_from`] afterwards in every case.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum LedgerOpened {
-    /// It was there and could be read.
+    /// An existing ledger was opened.
     Found,
-    /// There was none.
+    /// No ledger existed, so a new one was created.
     Created,
-    /// It could not be read and was begun anew; why, for the log.
+    /// The existing ledger was unreadable and was replaced with an empty one.
     Replaced {
-        /// What sled said, or its panic.
+        /// sled's error or panic, for logging.
         reason: String,
     },
 }
 
 impl SledLedger {
-    /// Opens the ledger of a data directory. One that is damaged is deleted and begun anew: it is
-    /// never the only copy of anything.
+    /// Opens the ledger of a data directory. A damaged ledger is deleted and recreated, because it
+    /// is never the only copy of any data.
     ///
     /// # Errors
-    /// When a new one cannot be made either.
+    /// Fails if a new ledger cannot be created either.
     pub fn open(home: &DataDir) -> Result<(Self, LedgerOpened), LedgerError> {
         let path = home.ledger_dir();
         let io = |action| {
@@ -98,7 +103,7 @@ impl SledLedger {
         })?;
         let ledger =
             Self { path: path.to_owned(), file, db, bundles, claims, repairs, _home: home.clone() };
-        // A row that does not read makes the whole of it suspect.
+        // Read every row, because a single unreadable one makes the whole ledger suspect.
         ledger.bundles()?;
         ledger.all_claims()?;
         ledger.repairs()?;
@@ -200,8 +205,8 @@ impl Ledger for SledLedger {
 
     fn flush(&self) -> Result<(), LedgerError> {
         self.db.flush().map_err(self.sled("flush"))?;
-        // sled's flush is sync_file_range on Linux, which neither empties the drive's cache nor
-        // writes metadata.
+        // On Linux, sled's flush uses `sync_file_range`, which neither flushes the drive's cache
+        // nor writes metadata.
         rustix::fs::fdatasync(&self.file).map_err(|error| LedgerError::Io {
             action: "sync",
             path: self.path.clone(),

@@ -1,43 +1,45 @@
-//! Frames and records: the bytes between a segment's header and its end. One batch is one frame,
-//! valid as a whole or not at all. Pure: no files here.
+//! Encoding of the frames and records that follow a segment's header. Each batch is one frame,
+//! which is either completely valid or invalid. This module does no I/O.
 //!
 //! ```text
 //! frame  = "SRWF" version:u8 kind:u8 0:u16 position durable body_bytes:u32 records:u32
 //!          crc32c:u32 0:u32 body           position, durable = segment:u64 offset:u64
 //! record = payload_bytes:u32 kind:u8 0[3] index:u64 crc32c:u32 0:u32 payload
 //! ```
-//! Little endian; a body is padded with zeros to eight bytes, and the checksum covers the padding.
+//!
+//! Integers are little-endian. The body is padded with zeros to a multiple of eight bytes, and the
+//! checksum covers the padding.
 
 use super::{LOG_VERSION, Position};
 
 pub(super) const FRAME_HEADER_BYTES: usize = 56;
 pub(super) const RECORD_HEADER_BYTES: usize = 24;
-/// Frames start at multiples of this.
+/// Frames start at offsets that are multiples of this.
 pub(super) const ALIGNMENT: u64 = 8;
 const MAGIC: [u8; 4] = *b"SRWF";
 const CRC_AT: usize = 48;
 
-/// What a frame is.
+/// The type of a frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum FrameKind {
-    /// Records.
+    /// A batch of records.
     Batch,
-    /// The last frame of a segment that has a successor.
+    /// The end marker of a segment that has a successor.
     Seal,
 }
 
-/// What a record is.
+/// The type of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum RecordKind {
-    /// An entry at `index`.
+    /// The Raft entry at `index`.
     Entry,
-    /// The vote; replaces the one before.
+    /// The vote, which replaces the previous one.
     Vote,
-    /// Entries from `index` on are gone.
+    /// Removes the entries from `index` onward.
     TruncateFrom,
-    /// Entries up to `index` are gone; the payload is the log id of the last of them.
+    /// Removes the entries up to and including `index`. The payload is the log ID of the last one.
     Purge,
-    /// The last log id known committed; empty for none.
+    /// The last log ID known to be committed. The payload is empty if there is none.
     Committed,
 }
 
@@ -63,25 +65,24 @@ impl RecordKind {
     }
 }
 
-/// One record, owned, as it waits for the writer.
+/// An owned record that is queued for the writer.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Record {
-    /// What it is.
     pub(crate) kind: RecordKind,
-    /// The log index it is about; 0 where there is none.
+    /// The log index that the record refers to, or 0 if it has none.
     pub(crate) index: u64,
-    /// Encoded by `raft_codec`.
+    /// The payload, encoded by `raft_codec`.
     pub(crate) payload: Vec<u8>,
 }
 
 impl Record {
-    /// Its bytes in a frame.
+    /// Returns the record's encoded size in a frame.
     pub(crate) const fn encoded_bytes(&self) -> usize {
         RECORD_HEADER_BYTES + self.payload.len()
     }
 }
 
-/// One record inside a parsed frame.
+/// A record borrowed from a parsed frame.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct RecordRef<'a> {
     pub(super) kind: RecordKind,
@@ -89,19 +90,19 @@ pub(super) struct RecordRef<'a> {
     pub(super) payload: &'a [u8],
 }
 
-/// A valid frame.
+/// A parsed, valid frame.
 #[derive(Debug)]
 pub(super) struct Frame<'a> {
     pub(super) kind: FrameKind,
-    /// Everything before this was durable when the frame was written.
+    /// Everything before this position was durable when the frame was written.
     pub(super) durable: Position,
-    /// Records with their offsets from the frame's start.
+    /// The records, each with its offset from the start of the frame.
     pub(super) records: Vec<(RecordRef<'a>, usize)>,
-    /// Length with header and padding.
+    /// The frame's length, including header and padding.
     pub(super) bytes: usize,
 }
 
-/// Builds a frame and tells where in it each record stands.
+/// Encodes a frame. Returns its bytes and the offset of each record.
 pub(super) fn encode(
     kind: FrameKind,
     position: Position,
@@ -143,8 +144,8 @@ pub(super) fn encode(
     (out, offsets)
 }
 
-/// Reads the frame that begins at `bytes[0]`, which stands at `position`. `None` when there is no
-/// valid one: whether that is a torn tail or damage only the caller can tell.
+/// Parses the frame at the start of `bytes`, which were read from `position`. Returns `None` if
+/// there is no valid frame. The caller decides whether that is a torn tail or damage.
 pub(super) fn parse(bytes: &[u8], position: Position) -> Option<Frame<'_>> {
     let header = bytes.get(..FRAME_HEADER_BYTES)?;
     if header[..4] != MAGIC || header[4] != LOG_VERSION || header[6..8] != [0; 2] {
@@ -184,7 +185,7 @@ pub(super) fn parse(bytes: &[u8], position: Position) -> Option<Frame<'_>> {
     })
 }
 
-/// Reads the record that begins at `bytes[0]`; also says how long it is.
+/// Parses the record at the start of `bytes`, and returns it with its length.
 pub(super) fn parse_record(bytes: &[u8]) -> Option<(RecordRef<'_>, usize)> {
     let header = bytes.get(..RECORD_HEADER_BYTES)?;
     let payload_bytes = u32::from_le_bytes(header[..4].try_into().expect("four bytes")) as usize;
@@ -199,8 +200,8 @@ pub(super) fn parse_record(bytes: &[u8]) -> Option<(RecordRef<'_>, usize)> {
     Some((RecordRef { kind, index, payload }, end))
 }
 
-/// Whether any valid frame stands after `from`, and the furthest position that such frames say
-/// was durable. A frame carries its own position, so stray bytes are not taken for one.
+/// Scans for valid frames after `from` and returns the furthest position that any of them records
+/// as durable. Each frame contains its own position, so stray bytes are not mistaken for one.
 pub(super) fn durable_according_to_later_frames(
     segment_bytes: &[u8],
     segment: u64,
@@ -222,7 +223,7 @@ pub(super) fn durable_according_to_later_frames(
     latest
 }
 
-// The checksum field itself counts as zero.
+// The checksum field itself is treated as zero.
 fn checksum_of(frame: &[u8]) -> u32 {
     let before = crc32c::crc32c(&frame[..CRC_AT]);
     crc32c::crc32c_append(crc32c::crc32c_append(before, &[0; 4]), &frame[CRC_AT + 4..])

@@ -1,3 +1,5 @@
+//! Tests for the write-ahead log's on-disk format.
+
 use proto_types::{FleetId, NodeId};
 
 use super::frame::{self, FrameKind};

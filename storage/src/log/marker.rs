@@ -1,6 +1,8 @@
-//! The idle marker: how far the log is known durable, in two checksummed slots that are written
-//! in turn, each in a block of its own, so that a torn write leaves the other. While the log is
-//! busy its frames say the same with one batch of delay; the marker closes that gap at rest.
+//! The `MARKER` file, which records how far the log is known to be durable.
+//!
+//! It has two checksummed slots in separate disk blocks. They are written alternately, so that a
+//! torn write leaves one intact. While the log is busy, its frames carry the same information with
+//! a delay of one batch. The marker closes that gap when the log is idle.
 
 use std::path::{Path, PathBuf};
 
@@ -10,15 +12,16 @@ use crate::disk::{self, Disk, DiskFile};
 
 const MAGIC: [u8; 8] = *b"SRWALMRK";
 const SLOT_BYTES: usize = 64;
-/// Slots are this far apart: no disk tears a write of one block into the next but one.
+/// Distance between the slots. It puts them in separate blocks, so that a torn write cannot damage
+/// both.
 const SLOT_DISTANCE: u64 = 4096;
 
-/// What a slot says.
+/// The contents of a slot.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Mark {
-    /// The oldest segment that must be there; older ones are leftovers.
+    /// The oldest segment that must exist. Older ones are leftovers.
     pub(super) first_segment: u64,
-    /// Everything before this is on stable storage.
+    /// Everything before this position is on stable storage.
     pub(super) durable: Position,
 }
 
@@ -27,7 +30,7 @@ pub(super) struct Mark {
 pub(super) struct Marker {
     file: Box<dyn DiskFile>,
     path: PathBuf,
-    /// Number of the slot written last; its parity says where it is.
+    /// Sequence number of the last slot write. Its parity selects the slot.
     counter: u64,
     mark: Mark,
 }
@@ -36,7 +39,7 @@ pub(super) fn path(dir: &Path) -> PathBuf {
     dir.join("MARKER")
 }
 
-/// Makes the marker of a new log. Its name is durable only after a sync of `dir`.
+/// Creates the marker for a new log. Its directory entry is durable only after `dir` is synced.
 pub(super) fn create(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
     let path = path(dir);
     let mark = Mark { first_segment: 1, durable: Position { segment: 1, offset: HEADER_BYTES } };
@@ -51,7 +54,7 @@ pub(super) fn create(disk: &dyn Disk, dir: &Path) -> Result<(), LogError> {
 }
 
 impl Marker {
-    /// Opens the marker and takes the newest slot that reads.
+    /// Opens the marker and loads the newest valid slot.
     pub(super) fn open(disk: &dyn Disk, dir: &Path) -> Result<Self, LogError> {
         let path = path(dir);
         let file = match disk.open(&path) {
@@ -81,12 +84,12 @@ impl Marker {
         }
     }
 
-    /// What it says.
+    /// Returns the current contents.
     pub(super) const fn mark(&self) -> Mark {
         self.mark
     }
 
-    /// Writes the slot that was not written last, and syncs it.
+    /// Writes and syncs the older slot.
     pub(super) fn write(&mut self, mark: Mark) -> Result<(), LogError> {
         let counter = self.counter + 1;
         self.put(counter, mark)?;
@@ -95,9 +98,10 @@ impl Marker {
         Ok(())
     }
 
-    /// [`Marker::write`] of a process that has just opened it. The slot that it read may be in the
-    /// cache only, its sync having failed: it is written again first, since the other one is
-    /// about to be overwritten and might be the only one on the disk.
+    /// Like [`Marker::write`], for the first write after opening.
+    ///
+    /// The slot that was read may exist only in the page cache if its sync failed. It is rewritten
+    /// first, because the other slot is about to be overwritten and may be the only one on disk.
     pub(super) fn renew(&mut self, mark: Mark) -> Result<(), LogError> {
         self.put(self.counter, self.mark)?;
         self.write(mark)
@@ -112,8 +116,8 @@ impl Marker {
     }
 }
 
-// magic[8] version:u8 0[7] counter:u64 first_segment:u64 durable_segment:u64 durable_offset:u64
-// 0[12] crc32c:u32
+// Layout: `magic[8] version:u8 0[7] counter:u64 first_segment:u64`
+// `durable_segment:u64 durable_offset:u64 0[12] crc32c:u32`
 fn encode(counter: u64, mark: Mark) -> [u8; SLOT_BYTES] {
     let mut bytes = [0; SLOT_BYTES];
     bytes[..8].copy_from_slice(&MAGIC);

@@ -1,6 +1,8 @@
-//! Between the callers and the one writer: a queue in the order of submission, group commit, the
-//! idle marker, back-pressure, and what happens after a failure: the log is poisoned for ever.
-//! The writer runs on a thread from the injected spawner, or inline in simulations.
+//! The FIFO queue between the log's callers and its single writer.
+//!
+//! It implements group commit, idle updates of the marker, and backpressure. After a failed write,
+//! the log is permanently poisoned. The writer runs on a thread from the injected spawner, or
+//! inline in simulations.
 
 use std::collections::VecDeque;
 use std::io;
@@ -19,20 +21,22 @@ use crate::disk::DiskFile;
 use crate::home::DataDir;
 use crate::spawn::Driver;
 
-/// What a caller hears when its records are durable, or never will be.
+/// Callback that is invoked when a submission's records are durable or have failed.
 pub(crate) type Done = Box<dyn FnOnce(Result<Vec<Location>, Arc<LogError>>) + Send>;
 
 /// Records that become durable together.
 pub(crate) struct Submission {
-    /// In this order.
+    /// The records, in write order.
     pub(crate) records: Vec<Record>,
-    /// Called once, from the writer's thread, after the fdatasync or the failure.
+    /// Called once on the writer thread, after the fdatasync or a failure.
     pub(crate) done: Done,
-    /// Whether they begin a new segment, so that the one before can go once it is purged.
+    /// Whether the records start a new segment, so that the previous one can be deleted once it is
+    /// purged.
     pub(crate) begins_segment: bool,
 }
 
-/// A handle to an open log. The last clone's drop stops the writer; [`LogHandle::close`] waits.
+/// A handle to an open log. Dropping the last clone stops the writer without waiting. Use
+/// [`LogHandle::close`] to wait for it.
 #[derive(Clone)]
 pub(crate) struct LogHandle {
     guard: Arc<Guard>,
@@ -51,18 +55,18 @@ struct Shared {
     dir: PathBuf,
     options: LogOptions,
     driver: Driver,
-    /// Only with [`Driver::Inline`].
+    /// The writer. Set only with [`Driver::Inline`].
     inline: Mutex<Option<Writer>>,
-    /// Keeps the lock of the data directory for as long as anything may still be written.
+    /// Holds the data directory's lock for as long as anything may still be written.
     _home: DataDir,
 }
 
 #[derive(Default)]
 struct Queue {
     pending: VecDeque<Submission>,
-    /// Bytes of records submitted and not yet durable.
+    /// Size of the records that have been submitted but are not yet durable.
     unflushed_bytes: usize,
-    /// The last committed log id, which nobody waits for: it goes with the next batch.
+    /// The last committed log ID. No caller waits for it, so it is written with the next batch.
     committed: Option<Record>,
     settle: Vec<oneshot::Sender<()>>,
     closers: Vec<oneshot::Sender<()>>,
@@ -110,16 +114,16 @@ impl LogHandle {
         Ok((Self { guard: Arc::new(Guard { shared }) }, recovered))
     }
 
-    /// How long its fdatasyncs take.
+    /// Returns the log's fdatasync latency statistics.
     pub(crate) fn sync_times(&self) -> SyncTimes {
         self.guard.shared.sync_times.clone()
     }
 
-    /// Puts records into the queue without waiting. Call [`LogHandle::kick`] afterwards; the two
-    /// are apart so that a caller can enqueue under its own lock and have them written outside.
+    /// Queues records without waiting. Call [`LogHandle::kick`] afterwards. The calls are separate
+    /// so that a caller can enqueue under its own lock and trigger the write outside it.
     ///
     /// # Errors
-    /// When a record is too long. Every other failure is told to `done`.
+    /// Fails if a record is too large. All other failures are passed to `done`.
     pub(crate) fn enqueue(&self, submission: Submission) -> Result<(), LogError> {
         for record in &submission.records {
             if record.payload.len() > RECORD_BYTES_MAX {
@@ -132,7 +136,7 @@ impl LogHandle {
         Ok(())
     }
 
-    /// Has the queue worked off: by the writer's thread, or here and now.
+    /// Wakes the writer thread, or processes the queue inline.
     pub(crate) fn kick(&self) {
         let shared = &*self.guard.shared;
         shared.wake.notify_one();
@@ -147,20 +151,20 @@ impl LogHandle {
         }
     }
 
-    /// Notes the last committed log id, to be written with the next batch or when idle.
+    /// Stores the last committed log ID, to be written with the next batch or when the log is idle.
     pub(crate) fn note_committed(&self, payload: Vec<u8>) {
         let record = Record { kind: RecordKind::Committed, index: 0, payload };
         lock(&self.guard.shared.queue).committed = Some(record);
         self.guard.shared.wake.notify_one();
     }
 
-    /// Waits until there is room for more appends.
+    /// Waits until the unflushed bytes are within the limit.
     pub(crate) async fn room(&self) {
         let shared = &*self.guard.shared;
         loop {
             let notified = shared.room.notified();
             tokio::pin!(notified);
-            // Registered before the check, so that no release in between is missed.
+            // Register before the check, so that no notification in between is missed.
             notified.as_mut().enable();
             if lock(&shared.queue).unflushed_bytes <= shared.options.unflushed_bytes_max {
                 return;
@@ -169,10 +173,8 @@ impl LogHandle {
         }
     }
 
-    /// Waits until all that was submitted is durable and the marker says so.
-    ///
-    /// # Errors
-    /// When the log is poisoned or closed.
+    /// Waits until all submissions are durable and the marker records that. Fails if the log is
+    /// poisoned or closed.
     pub(crate) async fn settle(&self) -> Result<(), LogError> {
         let shared = &*self.guard.shared;
         let (sender, receiver) = oneshot::channel();
@@ -188,16 +190,14 @@ impl LogHandle {
         };
         if !is_inline {
             shared.ask(|queue| queue.settle.push(sender));
-            // An error means that the writer has stopped; the state below says why.
+            // An error means that the writer has stopped. The state below gives the reason.
             let _ = receiver.await;
         }
         shared.state()
     }
 
-    /// Stops the writer after all that was submitted is durable and the marker says so.
-    ///
-    /// # Errors
-    /// When the log is poisoned.
+    /// Stops the writer once all submissions are durable and the marker records that. Fails if the
+    /// log is poisoned.
     pub(crate) async fn close(&self) -> Result<(), LogError> {
         let shared = &*self.guard.shared;
         let (sender, receiver) = oneshot::channel();
@@ -211,7 +211,8 @@ impl LogHandle {
                 queue.is_closing = true;
                 queue.closers.push(sender);
             });
-            // Dropped by a writer that has stopped already: then there is nothing to wait for.
+            // If the writer has already stopped, the sender is dropped and this returns
+            // immediately.
             let _ = receiver.await;
         }
         match shared.state() {
@@ -220,18 +221,18 @@ impl LogHandle {
         }
     }
 
-    /// Why the log takes no more writes, if so.
+    /// Returns the reason that the log is poisoned, if it is.
     pub(crate) fn poisoned(&self) -> Option<String> {
         lock(&self.guard.shared.queue).poisoned.clone()
     }
 
-    /// The file of a segment that holds live entries.
+    /// Returns the file of a segment that holds live entries.
     pub(crate) fn file(&self, segment: u64) -> Option<Arc<dyn DiskFile>> {
         let shared = &self.guard.shared;
         lock(&shared.files).get(&segment).map(Arc::clone)
     }
 
-    /// Reads one payload back and checks it.
+    /// Reads a record's payload and verifies its checksum.
     pub(crate) fn read(
         &self,
         file: &dyn DiskFile,
@@ -240,12 +241,12 @@ impl LogHandle {
         segment::read_payload(file, &self.guard.shared.dir, location)
     }
 
-    /// The number of the oldest segment that is on the disk.
+    /// Returns the number of the oldest segment on disk.
     pub(crate) fn oldest_segment(&self) -> u64 {
         lock(&self.guard.shared.files).keys().next().copied().unwrap_or(0)
     }
 
-    /// The options it was opened with.
+    /// Returns the options that the log was opened with.
     pub(crate) fn options(&self) -> LogOptions {
         self.guard.shared.options
     }
@@ -259,12 +260,13 @@ impl Drop for Guard {
 }
 
 impl Shared {
-    /// The next batch, if any: as many submissions as fit, at least one, never torn apart.
+    /// Takes the next batch, if any. It has as many submissions as fit, but at least one, and never
+    /// splits a submission.
     fn take_batch(&self) -> Option<Work> {
         take_batch(&mut lock(&self.queue), self.options.batch_bytes_max)
     }
 
-    /// What the writer's thread is to do next; waits for it.
+    /// Blocks until the writer thread has work, and returns it.
     fn next_work(&self, is_marker_behind: bool) -> Work {
         let idle = Duration::from_millis(self.options.idle_millis);
         let mut queue = lock(&self.queue);
@@ -291,8 +293,8 @@ impl Shared {
         }
     }
 
-    /// Asks the writer's thread for something. If it has stopped, what was asked for is dropped,
-    /// and with it the sender that somebody waits on.
+    /// Sends a request to the writer thread. If the thread has stopped, the request is dropped
+    /// along with its sender, which wakes the waiting caller.
     fn ask(&self, request: impl FnOnce(&mut Queue)) {
         let mut queue = lock(&self.queue);
         if !queue.is_stopped {
@@ -352,8 +354,8 @@ impl Shared {
         }
     }
 
-    /// After a failed write or sync nobody knows what is on the disk, and the kernel may have
-    /// dropped what it could not write: so no second attempt, by anybody, ever.
+    /// Permanently rejects further writes. After a failed write or sync, the state of the disk is
+    /// unknown and the kernel may have dropped the unwritten pages, so a retry is never safe.
     fn poison(&self, error: LogError) -> Arc<LogError> {
         let mut queue = lock(&self.queue);
         if queue.poisoned.is_none() && !queue.is_stopped {
@@ -389,7 +391,7 @@ impl Shared {
     }
 }
 
-/// The writer's thread, from open to close.
+/// The main loop of the writer thread.
 fn run(shared: Arc<Shared>, mut writer: Writer) {
     let stopping = Stopping { shared: Some(Arc::clone(&shared)) };
     loop {
@@ -399,7 +401,7 @@ fn run(shared: Arc<Shared>, mut writer: Writer) {
                 shared.settle(&mut writer, committed);
                 let waiting = std::mem::take(&mut lock(&shared.queue).settle);
                 for sender in waiting {
-                    // A receiver that has gone is nobody's loss, here and below.
+                    // A dropped receiver is harmless, here and below.
                     let _ = sender.send(());
                 }
             }
@@ -416,7 +418,7 @@ fn run(shared: Arc<Shared>, mut writer: Writer) {
     drop(stopping);
 }
 
-/// Ends the thread's part in the log, also when it panics: nobody may wait for it any more.
+/// Marks the writer as stopped and wakes all waiters when its thread exits, even on a panic.
 struct Stopping {
     /// Taken on drop.
     shared: Option<Arc<Shared>>,
@@ -434,7 +436,8 @@ impl Drop for Stopping {
         let closers = std::mem::take(&mut queue.closers);
         drop(queue);
         shared.refuse_pending();
-        // Whoever waits for the close may want the lock of the directory next.
+        // Release the shared state first, because a caller of `close` may want the directory's lock
+        // next.
         drop(shared);
         for sender in closers {
             let _ = sender.send(());
@@ -456,8 +459,8 @@ fn take_batch(queue: &mut Queue, batch_bytes_max: usize) -> Option<Work> {
     if batch.is_empty() {
         return None;
     }
-    // The entry it names may be in what is still pending: after a crash between the two frames the
-    // log would end before what it calls committed.
+    // Write the commit record only when the queue is empty. It may refer to an entry that is still
+    // queued, and after a crash between the two frames the log would end before its committed ID.
     let committed = if queue.pending.is_empty() { queue.committed.take() } else { None };
     Some(Work::Batch(batch, committed))
 }
@@ -466,12 +469,13 @@ fn bytes_of(records: &[Record]) -> usize {
     records.iter().map(Record::encoded_bytes).sum()
 }
 
-// A panic while one of these was held cannot leave it half changed: callbacks run outside.
+// Poisoning is ignored. Callbacks run outside these locks, so a panic cannot leave the data
+// inconsistent.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-/// The error as openraft wants it, with the kind of its cause.
+/// Converts the error to the `io::Error` that openraft expects, preserving the kind of its cause.
 pub(crate) fn to_io_error(error: impl AsRef<LogError>) -> io::Error {
     let error = error.as_ref();
     match error {

@@ -1,12 +1,13 @@
-//! Opening a log: read every segment, tell a torn tail from damage, replay the records.
+//! Crash recovery for the write-ahead log: reads every segment, distinguishes a torn tail from
+//! damage, and replays the records.
 //!
-//! The first byte that is no valid frame is a torn tail only if nothing says that it was durable:
-//! it stands in the last segment, at or after the marker, and no valid frame after it was written
-//! when that place was already durable. Everything else is damage and opening fails.
+//! The first invalid frame is a torn tail only if nothing shows that it was durable: it is in the
+//! last segment, at or after the marker's position, and no later valid frame records that position
+//! as durable. Anything else is damage, and opening fails.
 //!
-//! What stands after the marker is written anew before it is believed. It was read through the
-//! page cache, and after a failed fdatasync Linux keeps pages there that are neither dirty nor on
-//! the disk: another sync would succeed on nothing.
+//! Data after the marker's position is rewritten before it is trusted. It was read through the page
+//! cache, and after a failed fdatasync Linux keeps pages that are neither dirty nor on disk, so
+//! another sync would succeed without writing them.
 
 use std::cmp::Ordering;
 use std::collections::VecDeque;
@@ -21,33 +22,32 @@ use super::{LogError, LogOptions, Position};
 use crate::disk::{self, Disk, DiskFile, EntryKind};
 use crate::home::HomeIdentity;
 
-/// What the records of a log amount to.
+/// The state that results from replaying a log's records.
 #[derive(Debug, Default)]
 pub(crate) struct Recovered {
-    /// The live entries, consecutive.
+    /// The live entries, with consecutive indexes.
     pub(crate) entries: VecDeque<RecoveredEntry>,
     /// The last vote.
     pub(crate) vote: Option<Vec<u8>>,
-    /// Index and log id of the last purged entry.
+    /// Index and log ID of the last purged entry.
     pub(crate) purged: Option<(u64, Vec<u8>)>,
-    /// The last committed log id that was saved.
+    /// The last committed log ID that was saved.
     pub(crate) committed: Option<Vec<u8>>,
 }
 
-/// A live entry.
+/// A live entry found during recovery.
 #[derive(Debug)]
 pub(crate) struct RecoveredEntry {
-    /// Its place in the Raft log.
+    /// The entry's index in the Raft log.
     pub(crate) index: u64,
-    /// Encoded by `raft_codec`.
+    /// The payload, encoded by `raft_codec`.
     pub(crate) payload: Vec<u8>,
-    /// Where it is.
+    /// The entry's location on disk.
     pub(crate) location: Location,
 }
 
-/// Opens a log, cuts a torn tail off, and brings what is left to stable storage: a process that
-/// died may have left bytes that were written but not synced, or whose sync failed, and they are
-/// about to be believed.
+/// Opens a log, truncates a torn tail, and makes the rest durable. A crashed process may have left
+/// data that was never synced, or whose sync failed, and that data is about to be trusted.
 pub(super) fn open(
     disk: &Arc<dyn Disk>,
     dir: &Path,
@@ -58,8 +58,9 @@ pub(super) fn open(
         scan(&**disk, dir, owner)?;
     let mark = marker.mark();
 
-    // The sync that was to make this name durable may have failed. Removed, it is made anew by the
-    // first batch; nothing is lost with it, since the marker goes ahead of a segment's frames.
+    // The sync for an empty last segment's directory entry may have failed. Remove the segment so
+    // that the first batch recreates it. Nothing is lost, because the marker reaches a segment
+    // before any frames are written to it.
     if segments.len() > 1
         && let Some(successor) = segments.pop_back_if(|found| found.is_empty_beyond(mark))
     {
@@ -75,13 +76,15 @@ pub(super) fn open(
     let end = Position { segment: active.number, offset: active.end };
     marker.renew(Mark { first_segment: mark.first_segment, durable: end })?;
     if !active.is_sealed {
-        // Not before the cut is durable: behind zeros the next process would not know of it.
+        // Extend only after the truncation is durable, because the added zeros would hide it from
+        // the next process.
         segment::extend(&*active.file, &segment::path(dir, active.number), options.segment_bytes)?;
     }
-    // Given away, its room might be another's by the time it is needed.
+    // Keep a preallocated segment, because its space might be taken by the time that it is needed.
     let is_prepared = segment::is_prepared(&**disk, dir, options.segment_bytes)?;
     let prepared = is_prepared.then(|| segment::next_path(dir));
-    // Not before: the `first_segment` on whose word they go may have been in the cache only.
+    // Remove leftovers only now. They are identified by `first_segment`, which may have existed
+    // only in the page cache until the marker was rewritten.
     for path in leftovers.into_iter().filter(|path| prepared.as_ref() != Some(path)) {
         disk.remove(&path).map_err(LogError::io("remove", &path))?;
     }
@@ -110,11 +113,8 @@ pub(super) fn open(
     Ok((writer, recovered))
 }
 
-/// What the records of a log amount to, as they stand there: nothing is cut off, written or
-/// removed.
-///
-/// # Errors
-/// As opening the log.
+/// Replays a log's records without truncating, writing or removing anything. Fails on the same
+/// damage as opening the log.
 pub(crate) fn look(
     disk: &dyn Disk,
     dir: &Path,
@@ -123,7 +123,7 @@ pub(crate) fn look(
     scan(disk, dir, owner).map(|scanned| scanned.recovered)
 }
 
-/// A log that was read through.
+/// The result of scanning a whole log.
 struct Scanned {
     marker: Marker,
     leftovers: Vec<PathBuf>,
@@ -150,15 +150,15 @@ fn scan(disk: &dyn Disk, dir: &Path, owner: HomeIdentity) -> Result<Scanned, Log
     Ok(Scanned { marker, leftovers, last, segments, recovered })
 }
 
-/// What is in the directory.
+/// The files in the log directory.
 struct Names {
     segments: Vec<u64>,
-    /// Half written, or of purged segments.
+    /// Temporary files and purged segments.
     leftovers: Vec<PathBuf>,
 }
 
-/// Lists the segments, which must be without a gap from the first that the marker names and reach
-/// at least the one it stands in, and what is to be removed.
+/// Lists the segments and the leftover files. The segments must be consecutive from the marker's
+/// first segment through at least the one with its durable position.
 fn names(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<Names, LogError> {
     let mut found = Names { segments: Vec::new(), leftovers: Vec::new() };
     for entry in disk.list(dir).map_err(LogError::io("list", dir))? {
@@ -183,7 +183,7 @@ fn names(disk: &dyn Disk, dir: &Path, mark: Mark) -> Result<Names, LogError> {
     Ok(found)
 }
 
-/// Reading one segment.
+/// Scans one segment.
 struct Scan<'a> {
     disk: &'a dyn Disk,
     dir: &'a Path,
@@ -192,29 +192,29 @@ struct Scan<'a> {
     is_last: bool,
 }
 
-/// What a segment turned out to hold.
+/// The result of scanning one segment.
 struct Found {
     number: u64,
     file: Arc<dyn DiskFile>,
-    /// Where the next frame goes.
+    /// Offset at which the next frame is written.
     end: u64,
-    /// Garbage after the end; zeros do not count.
+    /// Length of the invalid data after `end`, excluding trailing zeros.
     cut_bytes: u64,
-    /// Whether nothing at all follows the end, not even zeros.
+    /// Whether the file ends exactly at `end`, without trailing zeros.
     is_at_end_of_file: bool,
-    /// What is not known durable: the valid bytes after the marker, up to the end.
+    /// The valid bytes between the marker's position and `end`, which are not known to be durable.
     tail: Vec<u8>,
     is_sealed: bool,
     max_index: Option<u64>,
 }
 
 impl Found {
-    /// Whether this is a segment that the marker has not reached and nothing was written to.
+    /// Returns `true` if the segment is empty and the marker has not reached it.
     fn is_empty_beyond(&self, mark: Mark) -> bool {
         self.number > mark.durable.segment && self.end == HEADER_BYTES && self.cut_bytes == 0
     }
 
-    /// Cuts off what is torn, and brings to stable storage what the marker does not vouch for.
+    /// Truncates a torn tail and syncs the data that the marker does not cover.
     fn make_durable(&self, dir: &Path) -> Result<(), LogError> {
         let path = segment::path(dir, self.number);
         if self.cut_bytes > 0 {
@@ -223,13 +223,13 @@ impl Found {
                 "truncated an incomplete, unacknowledged write at the end of the log"
             );
         }
-        // A file that ends here may have been cut by a process whose sync then failed.
+        // If the file ends here, it may have been truncated by a process whose sync then failed.
         let is_cut = self.cut_bytes > 0 || self.is_at_end_of_file;
         if is_cut && !self.is_sealed {
             self.file.truncate(self.end).map_err(LogError::io("truncate", &path))?;
         }
         if !self.tail.is_empty() {
-            // In place, with what is there already: a write that is torn takes nothing away.
+            // Rewrite the same bytes in place, so that a torn write loses nothing.
             let at = self.end - self.tail.len() as u64;
             self.file.write_at(at, &self.tail).map_err(LogError::io("write", &path))?;
         }
@@ -275,7 +275,7 @@ impl Scan<'_> {
             at += frame.bytes as u64;
         }
 
-        // Here the valid frames end. Who says that there must be more?
+        // The valid frames end here. Check for evidence that more data was durable.
         let damaged = |what| LogError::Damaged { path: path.clone(), offset: at, what };
         let end = Position { segment: self.number, offset: at };
         if !self.is_last && !is_sealed {
@@ -298,7 +298,7 @@ impl Scan<'_> {
             Ordering::Equal => mark.durable.offset,
             Ordering::Greater => 0,
         };
-        // No marker stands behind the end: that was refused above.
+        // The marker's position is not past the end, because that was rejected above.
         let tail = rest_of(&bytes, trusted);
         let tail = tail[..usize::try_from(at - trusted).unwrap_or(tail.len())].to_vec();
         Ok(Found {
@@ -353,8 +353,8 @@ fn replay(
     Ok(())
 }
 
-/// The live entries must begin right after what was purged: the segments before were deleted on
-/// that ground.
+/// Checks that the live entries start right after the last purged one. Earlier segments were
+/// deleted on that assumption.
 fn check_continuity(dir: &Path, last: u64, recovered: &Recovered) -> Result<(), LogError> {
     match (&recovered.purged, recovered.entries.front()) {
         (Some((purged, _)), Some(first)) if first.index != purged + 1 => Err(LogError::Damaged {

@@ -1,5 +1,7 @@
-//! A segment file: its name, its header, and reading one record of it. The header was synced
-//! before the file got its name, so a header that does not read is always damage.
+//! Segment files of the write-ahead log: naming, headers, preallocation and reading records.
+//!
+//! A header is synced before its file gets its final name, so an invalid header always indicates
+//! damage.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -11,28 +13,28 @@ use super::{LOG_VERSION, LogError};
 use crate::disk::{self, Disk, DiskFile};
 use crate::home::HomeIdentity;
 
-/// Frames begin here.
+/// Size of the segment header, and the offset of the first frame.
 pub(super) const HEADER_BYTES: u64 = 64;
 const MAGIC: [u8; 8] = *b"SRWALSEG";
 const SUFFIX: &str = ".wal";
 
-/// Where the payload of one record is.
+/// The on-disk location of a record.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Location {
-    /// The segment.
+    /// The segment number.
     pub(crate) segment: u64,
-    /// Offset of the record's own header.
+    /// Offset of the record's header.
     pub(crate) offset: u64,
     /// Length of the payload.
     pub(crate) payload_bytes: u32,
 }
 
-/// The file of a segment.
+/// Returns a segment's path.
 pub(super) fn path(dir: &Path, segment: u64) -> PathBuf {
     dir.join(format!("{segment:016x}{SUFFIX}"))
 }
 
-/// The number in a segment's file name.
+/// Parses the segment number from a file name.
 pub(super) fn number(name: &std::ffi::OsStr) -> Option<u64> {
     let digits = name.to_str()?.strip_suffix(SUFFIX)?;
     if digits.len() != 16 || digits.bytes().any(|b| b.is_ascii_uppercase()) {
@@ -41,7 +43,7 @@ pub(super) fn number(name: &std::ffi::OsStr) -> Option<u64> {
     u64::from_str_radix(digits, 16).ok()
 }
 
-// magic[8] version:u8 0[7] fleet[16] node:u64 segment:u64 0[12] crc32c:u32
+// Layout: `magic[8] version:u8 0[7] fleet[16] node:u64 segment:u64 0[12] crc32c:u32`
 pub(super) fn header(segment: u64, owner: HomeIdentity) -> [u8; HEADER_BYTES as usize] {
     let mut bytes = [0; HEADER_BYTES as usize];
     bytes[..8].copy_from_slice(&MAGIC);
@@ -91,7 +93,8 @@ pub(super) fn check_header(
     Ok(())
 }
 
-/// Makes a segment without preallocated bytes. Its name is durable only after a sync of `dir`.
+/// Creates a segment without preallocation. Its directory entry is durable only after `dir` is
+/// synced.
 pub(super) fn create(
     disk: &dyn Disk,
     dir: &Path,
@@ -104,7 +107,8 @@ pub(super) fn create(
     publish(disk, dir, segment, owner, &temporary, Arc::from(file))
 }
 
-/// Takes the file of [`prepare_next`]. Its name is durable only after a sync of `dir`.
+/// Creates a segment from the file that [`prepare_next`] preallocated. Its directory entry is
+/// durable only after `dir` is synced.
 pub(super) fn adopt(
     disk: &dyn Disk,
     dir: &Path,
@@ -118,7 +122,7 @@ pub(super) fn adopt(
     publish(disk, dir, segment, owner, &temporary, Arc::from(file))
 }
 
-// The header is durable before the name is there: from then on its absence is damage.
+// Sync the header before the rename, so that a missing header always indicates damage.
 fn publish(
     disk: &dyn Disk,
     dir: &Path,
@@ -133,8 +137,8 @@ fn publish(
     Ok(file)
 }
 
-/// Fills the file that [`adopt`] makes a segment of with zeros. One that cannot be filled is
-/// removed: the space is needed for appends.
+/// Preallocates the zero-filled file that [`adopt`] turns into a segment. If that fails, the file
+/// is removed to leave the space for appends.
 pub(super) fn prepare_next(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<(), LogError> {
     let path = next_path(dir);
     let result = fill_with_zeros(disk, &path, bytes);
@@ -147,15 +151,16 @@ pub(super) fn prepare_next(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<()
 fn fill_with_zeros(disk: &dyn Disk, path: &Path, bytes: u64) -> Result<(), LogError> {
     disk::remove_if_exists(disk, path).map_err(LogError::io("remove", path))?;
     let file = disk.create(path).map_err(LogError::io("create", path))?;
-    // Written, not only allocated: the first write into an allocated but unwritten extent changes
-    // metadata, which would make every fdatasync of an append a journal commit.
+    // Write zeros instead of only allocating. The first write to an unwritten extent changes
+    // metadata, which would turn every fdatasync of an append into a journal commit.
     disk::write_zeros(&*file, 0, bytes).map_err(LogError::io("write", path))?;
-    // Here rather than with the header, so that the writer does not wait for all these bytes.
+    // Sync now rather than with the header, so that the writer does not have to wait for these
+    // bytes.
     file.sync_all().map_err(LogError::io("sync", path))
 }
 
-/// Fills a segment that ends early with zeros, so that its next frames need no space that others may have taken.
-/// Where there is none now, it stays as long as it is. The next frame's sync is theirs, too.
+/// Pads a short segment with zeros, so that later frames cannot run out of space. If the disk is
+/// full, the segment keeps its length. The padding is synced with the next frame.
 pub(super) fn extend(file: &dyn DiskFile, path: &Path, bytes: u64) -> Result<(), LogError> {
     let length = file.len().map_err(LogError::io("measure", path))?;
     if length >= bytes {
@@ -170,7 +175,8 @@ pub(super) fn extend(file: &dyn DiskFile, path: &Path, bytes: u64) -> Result<(),
     Ok(())
 }
 
-/// Whether the file of [`prepare_next`] is there, whole. It holds zeros and nothing else, whatever became of its sync.
+/// Returns `true` if the file from [`prepare_next`] exists at its full length. It contains only
+/// zeros, whether or not its sync succeeded.
 pub(super) fn is_prepared(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<bool, LogError> {
     let path = next_path(dir);
     match disk.open(&path) {
@@ -180,12 +186,12 @@ pub(super) fn is_prepared(disk: &dyn Disk, dir: &Path, bytes: u64) -> Result<boo
     }
 }
 
-/// What [`prepare_next`] makes.
+/// Returns the path of the file that [`prepare_next`] creates.
 pub(super) fn next_path(dir: &Path) -> PathBuf {
     disk::temporary_name(&dir.join("NEXT"))
 }
 
-/// Reads one record's payload back and checks it.
+/// Reads a record's payload and verifies its checksum.
 pub(super) fn read_payload(
     file: &dyn DiskFile,
     dir: &Path,

@@ -1,22 +1,23 @@
-//! How long the log's fdatasyncs take, over the last minute: whether this disk is slow is decided
-//! elsewhere. A sync under way counts with the time it has taken so far, or a disk that hangs
-//! would look like one that has nothing to do.
+//! Latency statistics for the log's fdatasync calls over the last minute. The caller decides
+//! whether the disk is slow.
+//!
+//! A sync in progress counts with its elapsed time. Otherwise a hung disk would look idle.
 
 use std::collections::VecDeque;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 use std::time::Duration;
 
-// The system's, unless a simulation has a clock of its own.
+// Tokio's clock, which a simulation can replace.
 use tokio::time::Instant;
 
-/// What the median is of: recent, so that a disk that became slow is noticed.
+/// Window for the median. It is short, so that a disk that becomes slow is detected quickly.
 const RECENT: Duration = Duration::from_secs(10);
-/// What the 99th percentile is of.
+/// Window for the 99th percentile.
 const KEPT: Duration = Duration::from_secs(60);
-/// A bound on memory: the last of them, where there are more in a minute.
+/// Maximum number of samples, to bound memory. The oldest are dropped first.
 const SAMPLES_MAX: usize = 8192;
 
-/// The log's fdatasyncs. Clones are the same.
+/// Records the durations of the log's fdatasync calls. Clones share the samples.
 #[derive(Debug, Clone, Default)]
 pub struct SyncTimes {
     inner: Arc<Mutex<Inner>>,
@@ -24,24 +25,24 @@ pub struct SyncTimes {
 
 #[derive(Debug, Default)]
 struct Inner {
-    /// When each ended, and how long it took.
+    /// The end time and duration of each completed sync.
     done: VecDeque<(Instant, Duration)>,
     running: Option<Instant>,
 }
 
-/// A summary of them.
+/// A summary of recent sync latencies.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct SyncFigure {
-    /// How many there were in the last ten seconds.
+    /// Number of syncs in the last ten seconds.
     pub recent: u32,
-    /// Median of those, in microseconds.
+    /// Median over the last ten seconds, in microseconds.
     pub median_micros: u64,
-    /// 99th percentile of the last minute, in microseconds.
+    /// 99th percentile over the last minute, in microseconds.
     pub p99_micros: u64,
 }
 
 impl SyncTimes {
-    /// Measures one.
+    /// Runs a sync and records its duration.
     pub(super) fn measure<T>(&self, sync: impl FnOnce() -> T) -> T {
         let begun = Instant::now();
         self.lock().running = Some(begun);
@@ -52,13 +53,13 @@ impl SyncTimes {
         result
     }
 
-    /// As of now.
+    /// Returns the current statistics.
     #[must_use]
     pub fn figure(&self) -> SyncFigure {
         self.lock().figure(Instant::now())
     }
 
-    // A panic while it is held cannot leave it half changed.
+    // Poisoning is ignored, because a panic cannot leave the data inconsistent.
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -107,12 +108,12 @@ mod tests {
         for second in 0..100 {
             inner.note(at(second), Duration::from_micros(if second < 95 { 200 } else { 9000 }));
         }
-        // Ten seconds back from the last: 89 to 99, of which five are slow.
+        // The ten-second window covers the samples at 89 to 99 seconds, five of which are slow.
         let expected = SyncFigure { recent: 11, median_micros: 200, p99_micros: 9000 };
         assert_eq!(inner.figure(at(99)), expected);
         let later = inner.figure(at(104));
         assert_eq!((later.recent, later.median_micros), (6, 9000));
-        // Nothing for long, and one that hangs.
+        // A long idle period, followed by a sync that hangs.
         assert_eq!(inner.figure(at(300)).recent, 0);
         inner.running = Some(at(300));
         let hangs = SyncFigure { recent: 1, median_micros: 2_000_000, p99_micros: 2_000_000 };

@@ -1,6 +1,7 @@
-//! The one writer of a log: turns batches of records into frames, one fdatasync each, changes
-//! segments, keeps the marker, deletes what was purged. Single-threaded; who calls it and on
-//! which thread is `queue`'s business.
+//! The single writer of the write-ahead log. Encodes record batches as frames with one fdatasync
+//! each, rotates segments, updates the marker and deletes purged segments.
+//!
+//! The writer is single-threaded. The `queue` module decides which thread runs it.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::path::{Path, PathBuf};
@@ -14,16 +15,16 @@ use crate::disk::{Disk, DiskFile};
 use crate::home::HomeIdentity;
 use crate::spawn::Driver;
 
-/// The segment that is written.
+/// The segment that is currently being written.
 #[derive(Debug)]
 pub(super) struct Active {
     pub(super) number: u64,
     pub(super) file: Arc<dyn DiskFile>,
-    /// Where the next frame goes; everything before it is durable.
+    /// Offset of the next frame. Everything before it is durable.
     pub(super) offset: u64,
-    /// Largest index of any entry ever written to it.
+    /// Highest index of any entry ever written to this segment.
     pub(super) max_index: Option<u64>,
-    /// A crash fell between its seal and its successor.
+    /// Set if a crash occurred after this segment was sealed but before its successor was created.
     pub(super) is_sealed: bool,
 }
 
@@ -31,12 +32,13 @@ pub(super) struct Active {
 #[derive(Debug)]
 pub(super) struct Sealed {
     pub(super) number: u64,
-    /// Largest index of any entry ever written to it: once purged, the segment may go.
+    /// Highest index of any entry ever written to this segment. The segment can be deleted once
+    /// this index is purged.
     pub(super) max_index: Option<u64>,
     pub(super) file: Arc<dyn DiskFile>,
 }
 
-/// What must not get lost with a deleted segment: repeated in the first frame of every segment.
+/// State that must survive segment deletion. It is repeated in the first frame of every segment.
 #[derive(Debug, Default)]
 pub(super) struct Checkpoint {
     pub(super) vote: Option<Vec<u8>>,
@@ -47,7 +49,6 @@ pub(super) struct Checkpoint {
 /// Open segment files by number, shared with the readers.
 pub(super) type SegmentFiles = Arc<Mutex<BTreeMap<u64, Arc<dyn DiskFile>>>>;
 
-/// The writer.
 #[derive(Debug)]
 pub(super) struct Writer {
     disk: Arc<dyn Disk>,
@@ -63,16 +64,14 @@ pub(super) struct Writer {
     sync_times: SyncTimes,
 }
 
-/// The next segment's file, zero-filled in advance.
+/// Progress of preallocating (zero-filling) the next segment file.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Preparation {
-    /// Not yet begun.
+    /// Not started.
     None,
-    /// Under way.
     Running,
-    /// There.
     Ready,
-    /// Not for this segment: a disk too full for it is not to be filled again and again.
+    /// Not retried until the next rotation, to avoid repeatedly filling a nearly full disk.
     Failed,
 }
 
@@ -105,29 +104,29 @@ impl Writer {
         }
     }
 
-    /// An earlier process has made the next segment's file.
+    /// Records that an earlier process already preallocated the next segment file.
     pub(super) fn next_is_prepared(&mut self) {
         *lock(&self.preparation) = Preparation::Ready;
     }
 
-    /// How long its syncs take.
+    /// Returns the sync latency statistics.
     pub(super) fn sync_times(&self) -> SyncTimes {
         self.sync_times.clone()
     }
 
-    /// The open files, for readers.
+    /// Returns the open segment files for use by readers.
     pub(super) fn files(&self) -> SegmentFiles {
         Arc::clone(&self.files)
     }
 
-    /// Whether the marker lags behind what is durable.
+    /// Returns whether the marker is behind the durable end of the log.
     pub(super) fn is_marker_behind(&self) -> bool {
         self.marker.mark().durable != self.end()
     }
 
-    /// Writes records as one frame and brings it to stable storage. When this returns they are
-    /// durable, and each has the location at its place in the result. After an error nothing may
-    /// be written any more.
+    /// Writes `records` as one frame and syncs it. Returns the location of each record, in order.
+    ///
+    /// The records are durable on return. After an error, the caller must not write again.
     pub(super) fn commit(
         &mut self,
         records: &[Record],
@@ -143,7 +142,7 @@ impl Writer {
         {
             self.change_segment()?;
         }
-        // Also when a crash fell between the change of segments and the first frame.
+        // Checking the offset also covers a crash between segment rotation and the first frame.
         let checkpoint = if self.active.offset == HEADER_BYTES {
             self.checkpoint.to_records()
         } else {
@@ -167,20 +166,20 @@ impl Writer {
             self.delete_purged()?;
         }
         if records.iter().any(|r| r.kind == RecordKind::Vote) {
-            // An entry lost to a fault of the medium is on other replicas; a vote is nowhere else.
-            // Elections are rare, so a vote pays for the marker at once.
+            // An entry lost to a media fault exists on other replicas, but a vote exists only here.
+            // Elections are rare, so the marker is updated immediately after a vote.
             self.settle()?;
         }
         self.prepare_next(driver);
         Ok(locations)
     }
 
-    /// Has what comes next go to a segment of its own, where there is something in this one.
+    /// Starts a new segment unless the active one is empty.
     pub(super) fn begin_segment(&mut self) -> Result<(), LogError> {
         if self.active.offset == HEADER_BYTES { Ok(()) } else { self.change_segment() }
     }
 
-    /// Brings the marker up to date. Called when nothing else is to be done.
+    /// Updates the marker to the durable end of the log. Called when the writer is idle.
     pub(super) fn settle(&mut self) -> Result<(), LogError> {
         if self.is_marker_behind() {
             let first_segment = self.marker.mark().first_segment;
@@ -217,9 +216,11 @@ impl Writer {
         }
     }
 
-    /// Seals the active segment and goes on in the next. The seal is durable before the next
-    /// segment has its name, and the marker stands in the next one before anything is written to
-    /// it: so a missing or short segment is always noticed.
+    /// Seals the active segment and switches to the next one.
+    ///
+    /// The seal is durable before the next segment gets its name, and the marker points into the
+    /// next segment before any frame is written to it. A missing or truncated segment is therefore
+    /// always detected.
     fn change_segment(&mut self) -> Result<(), LogError> {
         if !self.active.is_sealed {
             let start = self.end();
@@ -235,7 +236,7 @@ impl Writer {
         let file = if is_ready {
             segment::adopt(&*self.disk, &self.dir, number, self.owner)?
         } else {
-            // Not ready in time: go on without preallocation rather than wait for zeros.
+            // Preallocation has not finished. Continue without it instead of waiting.
             segment::create(&*self.disk, &self.dir, number, self.owner)?
         };
         drop(preparation);
@@ -251,8 +252,8 @@ impl Writer {
         self.settle()
     }
 
-    /// Deletes the segments at the front that hold nothing but purged entries. The marker says so
-    /// first; a crash in between leaves files that the next open removes.
+    /// Deletes leading segments that contain only purged entries. The marker is updated first, so
+    /// files left behind by a crash are removed on the next open.
     fn delete_purged(&mut self) -> Result<(), LogError> {
         let Some((purged, _)) = &self.checkpoint.purged else { return Ok(()) };
         let gone = self
@@ -273,8 +274,8 @@ impl Writer {
         Ok(())
     }
 
-    /// Has the next segment zero-filled while this one is written: done in the writer, it would
-    /// hold up appends for more than a tenth of a second.
+    /// Preallocates the next segment in the background. Zero-filling it in the writer would block
+    /// appends for more than 100 ms.
     fn prepare_next(&self, driver: &Driver) {
         let mut preparation = lock(&self.preparation);
         if *preparation != Preparation::None {
@@ -285,7 +286,7 @@ impl Writer {
         let (disk, dir) = (Arc::clone(&self.disk), self.dir.clone());
         let (bytes, outcome) = (self.options.segment_bytes, Arc::clone(&self.preparation));
         let task = move || {
-            // A failure here costs only the preallocation. A full disk shows in the append.
+            // A failure only loses the preallocation. A full disk is reported by the next append.
             *lock(&outcome) = match segment::prepare_next(&*disk, &dir, bytes) {
                 Ok(()) => Preparation::Ready,
                 Err(error) => {
@@ -317,7 +318,7 @@ impl Checkpoint {
     }
 }
 
-// A panic while one of these was held cannot leave it half changed: every change is one store.
+// Poisoning is harmless: every update is a single store, so a panic cannot leave partial state.
 fn lock<T>(mutex: &Mutex<T>) -> MutexGuard<'_, T> {
     mutex.lock().unwrap_or_else(PoisonError::into_inner)
 }

@@ -1,5 +1,7 @@
-//! What is in the log, in memory: for every entry its id and where it is on disk, the newest also
-//! whole. Entries that are not yet durable are always held; the others up to a bound of bytes.
+//! In-memory index and cache of the Raft log.
+//!
+//! Tracks the ID and disk location of every entry. Entries that are not yet durable are always
+//! cached; the newest durable entries are cached up to a size limit.
 
 use std::collections::VecDeque;
 use std::io;
@@ -8,7 +10,7 @@ use super::LogBounds;
 use crate::log::Location;
 use crate::raft_types::{Entry, LogId, Vote};
 
-/// The log as readers see it.
+/// The state of the log that is visible to readers.
 #[derive(Default)]
 pub(super) struct Memory {
     pub(super) vote: Option<Vote>,
@@ -16,29 +18,28 @@ pub(super) struct Memory {
     purged: Option<LogId>,
     /// Consecutive entries.
     slots: VecDeque<Slot>,
-    /// Bytes of the entries held whole.
+    /// Total size of the cached entries.
     cached_bytes: usize,
-    /// Entries before this index are not held whole, so there is nothing to evict among them.
+    /// Entries below this index are not cached, so eviction starts here.
     evicted_below: u64,
-    /// Number of the last append: tells an entry from a later one at the same index.
+    /// Sequence number of the last append. Distinguishes an entry from a later one with the same
+    /// index.
     last_ticket: u64,
 }
 
-/// An entry: held whole, or on disk, or both.
+/// An entry that is cached, on disk, or both.
 struct Slot {
     log_id: LogId,
     ticket: u64,
     bytes: usize,
     whole: Option<Entry>,
-    /// Known once it is durable.
+    /// Set once the entry is durable.
     location: Option<Location>,
 }
 
-/// Where a reader finds an entry.
+/// A cached entry, or the location to read it from.
 pub(super) enum Found<'a> {
-    /// Here.
     Cached(&'a Entry),
-    /// There.
     OnDisk(Location),
 }
 
@@ -48,7 +49,7 @@ impl Memory {
         LogBounds { purged: self.purged, last }
     }
 
-    /// Takes entries in that follow the last one, and gives a ticket for [`Memory::written`].
+    /// Appends entries that follow the last one, and returns a ticket for [`Memory::written`].
     pub(super) fn append(
         &mut self,
         entries: Vec<Entry>,
@@ -73,8 +74,8 @@ impl Memory {
         Ok(self.last_ticket)
     }
 
-    /// Notes where the entries of an append are on disk. Those truncated or purged meanwhile are
-    /// passed over.
+    /// Records the disk locations of appended entries, skipping any that have since been truncated
+    /// or purged.
     pub(super) fn written(
         &mut self,
         ticket: u64,
@@ -92,7 +93,7 @@ impl Memory {
         self.evict(cache_bytes);
     }
 
-    /// Takes in an entry that was found on disk at open.
+    /// Adds an entry that was read from disk when the log was opened.
     pub(super) fn load(
         &mut self,
         entry: Entry,
@@ -104,7 +105,7 @@ impl Memory {
         self.evict(cache_bytes);
     }
 
-    /// Forgets the entries from `index` on.
+    /// Removes the entries at and after `index`.
     pub(super) fn truncate_from(&mut self, index: u64) {
         while self.slots.back().is_some_and(|slot| slot.log_id.index >= index) {
             let slot = self.slots.pop_back();
@@ -113,7 +114,7 @@ impl Memory {
         self.evicted_below = self.evicted_below.min(index);
     }
 
-    /// Forgets the entries up to `log_id`.
+    /// Removes the entries up to and including `log_id`.
     pub(super) fn purge(&mut self, log_id: LogId) {
         while self.slots.front().is_some_and(|slot| slot.log_id.index <= log_id.index) {
             let slot = self.slots.pop_front();
@@ -122,7 +123,7 @@ impl Memory {
         self.purged = self.purged.max(Some(log_id));
     }
 
-    /// The entries of `[start, end)` that the log has, with their lengths.
+    /// Returns the available entries in `[start, end)` with their encoded sizes.
     pub(super) fn range(&self, start: u64, end: u64) -> impl Iterator<Item = (Found<'_>, usize)> {
         let first = self.first_index();
         let from = usize::try_from(start.saturating_sub(first)).unwrap_or(usize::MAX);
@@ -150,7 +151,7 @@ impl Memory {
         });
     }
 
-    /// Drops the oldest whole entries that are durable until the rest is within the bound.
+    /// Evicts the oldest durable entries until the cache fits in `cache_bytes`.
     fn evict(&mut self, cache_bytes: usize) {
         let mut index = self.evicted_below.max(self.first_index());
         while self.cached_bytes > cache_bytes {

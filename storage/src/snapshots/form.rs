@@ -1,5 +1,5 @@
-//! The bytes of a snapshot file: header with what it covers, content, trailer with length and
-//! SHA-256. Every byte is under one of the three checksums.
+//! The snapshot file format: a header with metadata, the content, and a trailer with the length and
+//! SHA-256. Every byte is covered by one of three checksums.
 
 use std::path::Path;
 
@@ -15,11 +15,11 @@ const TRAILER_MAGIC: [u8; 8] = *b"SRSNAPEN";
 const HEADER_FIXED_BYTES: usize = 32;
 const CHECKSUM_BYTES: usize = 4;
 pub(super) const TRAILER_BYTES: usize = 56;
-/// A membership of a thousand nodes with long names is far below this.
+/// Maximum metadata size. A membership of a thousand nodes with long names is far smaller.
 const META_BYTES_MAX: usize = 1 << 20;
 const READ_BYTES: usize = 1 << 20;
 
-/// What a whole, verified file says.
+/// The metadata and content layout of a verified snapshot file.
 pub(super) struct Parsed {
     pub(super) meta: SnapshotMeta,
     pub(super) content_at: u64,
@@ -54,7 +54,7 @@ pub(super) fn trailer(content_bytes: u64, digest: SnapshotDigest) -> [u8; TRAILE
     bytes
 }
 
-/// Reads a whole file and compares every byte with a checksum.
+/// Reads the entire file and verifies all checksums.
 pub(super) fn verify(
     file: &dyn DiskFile,
     path: &Path,
@@ -85,7 +85,8 @@ pub(super) fn verify(
     if checksum != crc32c::crc32c_append(crc32c::crc32c(&fixed), meta) {
         return Err(damaged("its header's checksum does not match"));
     }
-    // Only now is the version to be believed; every version keeps this checksum in its place.
+    // Trust the version only after the checksum passes. All versions keep this checksum in the same
+    // place.
     let version = u16::from_le_bytes([fixed[8], fixed[9]]);
     if version != SNAPSHOT_VERSION {
         return Err(SnapshotError::UnsupportedVersion { path: path.to_owned(), found: version });
@@ -95,7 +96,7 @@ pub(super) fn verify(
         return Err(SnapshotError::WrongFleet { path: path.to_owned(), found });
     }
     let meta = raft_codec::decode_snapshot_meta(meta).map_err(|source| match source {
-        // Its checksum fits: it is no damage, and is not put aside.
+        // The checksum is valid, so the file is not damaged and must not be quarantined.
         raft_codec::CodecError::UnsupportedVersion { found, .. } => {
             SnapshotError::UnsupportedVersion { path: path.to_owned(), found: found.into() }
         }

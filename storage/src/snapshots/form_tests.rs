@@ -14,7 +14,7 @@ fn snapshots_bytes_of_version_1_are_frozen() {
     );
 }
 
-/// What is damaged is put aside at a start.
+/// A file classified as damaged would be quarantined at startup.
 #[test]
 fn snapshots_whose_meta_is_of_a_newer_program_are_not_damaged() {
     use crate::disk::Disk;

@@ -1,4 +1,5 @@
-//! The directory of snapshots: which is the newest good one, publishing another, keeping two.
+//! The snapshot directory: finds the newest intact snapshot, publishes new ones and prunes old
+//! ones.
 
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -9,13 +10,13 @@ use crate::home::DataDir;
 use crate::raft_log::LogBounds;
 use crate::raft_types::SnapshotMeta;
 
-/// The newest, and one before it in case the newest is found damaged.
+/// Number of snapshots to keep: the newest, and one fallback in case it is damaged.
 const KEPT: usize = 2;
 const COPY_BYTES: usize = 1 << 20;
 const SUFFIX: &str = ".snap";
 const DAMAGED_SUFFIX: &str = ".damaged";
 
-/// The snapshots of a coordinator. Clones are handles to the same directory.
+/// A coordinator's Raft snapshots. Clones share the same directory.
 #[derive(Debug, Clone)]
 pub struct SnapshotStore {
     inner: Arc<Inner>,
@@ -31,16 +32,16 @@ struct Inner {
 #[derive(Debug)]
 struct State {
     newest: Option<StoredSnapshot>,
-    /// Files that lie aside, put there now or at an earlier start.
+    /// Files quarantined during this or an earlier startup.
     damaged: Vec<DamagedSnapshot>,
-    /// For the next published file; larger than any before.
+    /// Number of the next published file, higher than all earlier ones.
     next_number: u64,
-    /// For the next temporary file.
+    /// Counter for naming temporary files.
     next_temporary: u64,
 }
 
-/// A file's name: its number, which orders files, and the last index it covers, which is needed
-/// just when the file itself cannot be read.
+/// A parsed snapshot file name. The number orders the files. The last covered index is needed only
+/// when the file cannot be read.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
 struct Name {
     number: u64,
@@ -49,14 +50,14 @@ struct Name {
 }
 
 impl SnapshotStore {
-    /// Opens the snapshots of a data directory and reads the newest through. A damaged one is put
-    /// aside and returned; [`SnapshotStore::damaged`] tells of it from then on. Open the log first;
-    /// `log` says what it still holds.
+    /// Opens the snapshots in a data directory and verifies the newest one. Damaged files are
+    /// quarantined, returned, and listed by [`SnapshotStore::damaged`] from then on. Open the log
+    /// first and pass its bounds as `log`.
     ///
     /// # Errors
-    /// [`SnapshotError::Unrecoverable`] when no good snapshot reaches to where the log begins, or
-    /// the damaged one covers more than the log: the node would forget what it acknowledged. Also
-    /// when a file is of another fleet or a newer version, or the disk says no.
+    /// Returns [`SnapshotError::Unrecoverable`] if no intact snapshot reaches the start of the log,
+    /// or if a damaged one covers more than the log, because the node would lose entries that it
+    /// acknowledged. Also fails if a file belongs to another fleet or has a newer version.
     pub fn open(
         home: &DataDir,
         log: LogBounds,
@@ -64,7 +65,8 @@ impl SnapshotStore {
         let dir = home.snapshots_dir();
         let exists = home.disk().exists(&dir).map_err(SnapshotError::io("check for", &dir))?;
         if !exists {
-            // Made together with the directory; whoever removed it removed the state.
+            // This directory is created with the data directory, so its absence means that state
+            // was deleted.
             return Err(SnapshotError::Unrecoverable { path: dir, source: None });
         }
         let names = published(&**home.disk(), &dir)?;
@@ -96,13 +98,14 @@ impl SnapshotStore {
             return Err(SnapshotError::Unrecoverable { path, source });
         }
         let before = already_aside(&**home.disk(), &dir)?;
-        // Only now: had it been put aside before the checks, the next start would not see it.
+        // Quarantine only after the checks above. Otherwise the next startup would not see the
+        // damaged file.
         let damaged = put_aside(bad, &**home.disk())?;
         remove_with_suffix(&**home.disk(), &dir, TEMPORARY_SUFFIX)?;
-        // A process that died may have renamed a file without living to sync the directory, or
-        // after that sync failed, and the log will be purged on the strength of what is seen here.
-        // After a failed one the kernel shows the name and would not write it, so it gets another.
-        // The content was synced before the file had any name: that need not be done again.
+        // An earlier process may have died after renaming the file, before syncing the directory or
+        // after that sync failed, and the log will be purged based on this file. After a failed
+        // sync, the kernel shows the name but never writes it, so rename the file again. The
+        // content was synced before the first rename and needs no second sync.
         if let Some(newest) = &newest {
             rename_to(newest, &**home.disk(), path_of(&dir, next_number, newest))?;
             next_number += 1;
@@ -114,12 +117,11 @@ impl SnapshotStore {
         Ok((Self { inner: Arc::new(inner) }, damaged))
     }
 
-    /// The newest good snapshot of a data directory and the damaged ones that are newer, without
-    /// changing anything: of a coordinator that does not run. Whether the log reaches back to it is
-    /// for the caller to see.
+    /// Returns a stopped coordinator's newest intact snapshot and the errors for any newer damaged
+    /// ones, without modifying anything. The caller must check that the log reaches back to the
+    /// snapshot.
     ///
-    /// # Errors
-    /// When a file is of another fleet or a newer version, or the disk says no.
+    /// Fails if a file belongs to another fleet or has a newer version.
     pub fn look(
         home: &DataDir,
     ) -> Result<(Option<StoredSnapshot>, Vec<SnapshotError>), SnapshotError> {
@@ -136,24 +138,21 @@ impl SnapshotStore {
         Ok((None, damaged))
     }
 
-    /// The newest published snapshot.
+    /// Returns the newest published snapshot.
     #[must_use]
     pub fn newest(&self) -> Option<StoredSnapshot> {
         self.lock().newest.clone()
     }
 
-    /// The damaged files that lie aside, since this start or an earlier one. They stay until the
-    /// caller has told somebody: the next snapshot often follows within the second.
+    /// Returns the files quarantined during this or an earlier startup. They are kept until the
+    /// caller has reported them, since the next snapshot often follows within a second.
     #[must_use]
     pub fn damaged(&self) -> Vec<DamagedSnapshot> {
         self.lock().damaged.clone()
     }
 
-    /// Removes a damaged file, once somebody has been told. Not durable by itself: a power cut may
-    /// bring it back, to be told of again.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Deletes a damaged file after it has been reported. The deletion is not synced, so the file
+    /// may reappear after a power loss and be reported again.
     pub fn discard(&self, damaged: &DamagedSnapshot) -> Result<(), SnapshotError> {
         let mut state = self.lock();
         crate::disk::remove_if_exists(&**self.inner.home.disk(), &damaged.path)
@@ -162,10 +161,7 @@ impl SnapshotStore {
         Ok(())
     }
 
-    /// Begins a snapshot, to be filled by the state machine or from the network.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Starts a snapshot whose content comes from the state machine or the network.
     pub fn writer(&self, meta: &SnapshotMeta) -> Result<SnapshotWriter, SnapshotError> {
         let number = {
             let mut state = self.lock();
@@ -177,13 +173,15 @@ impl SnapshotStore {
         SnapshotWriter::create(Arc::clone(self.inner.home.disk()), fleet, path, meta)
     }
 
-    /// Makes a finished snapshot the node's newest, durably; only then may the log be purged up
-    /// to it. One from another directory is copied. Nothing happens when it already is the
-    /// newest, or when the newest covers more.
+    /// Durably makes a finished snapshot the node's newest. Only then may the log be purged up to
+    /// it.
+    ///
+    /// A snapshot from another directory is copied. Does nothing if the snapshot is already
+    /// published or the newest one covers more.
     ///
     /// # Errors
-    /// As the system reports it; the newest is then still the one before, and the log must not be
-    /// purged beyond what that covers.
+    /// On an I/O error, the previous snapshot remains the newest, and the log must not be purged
+    /// beyond it.
     pub fn publish(&self, snapshot: &StoredSnapshot) -> Result<(), SnapshotError> {
         let disk = self.inner.home.disk();
         if !snapshot.is_in(disk, &self.inner.dir) {
@@ -195,11 +193,13 @@ impl SnapshotStore {
             return Ok(());
         }
         let path = path_of(&self.inner.dir, state.next_number, snapshot);
-        // Used up even if this fails: a name that could not be synced is not given again.
+        // Consume the number even on failure, so that a name that could not be synced is never
+        // reused.
         state.next_number += 1;
         rename_to(snapshot, &**disk, path)?;
         disk.sync_dir(&self.inner.dir).map_err(SnapshotError::io("sync", &self.inner.dir))?;
-        // Not before: after a failed sync the file goes with its last handle.
+        // Set this only after the sync. If the sync fails, the file is deleted with its last
+        // handle.
         snapshot.place().is_published = true;
         state.newest = Some(snapshot.clone());
         self.prune()
@@ -232,13 +232,13 @@ impl SnapshotStore {
     }
 }
 
-/// The name of a published file.
+/// Returns the path under which a snapshot is published.
 fn path_of(dir: &Path, number: u64, snapshot: &StoredSnapshot) -> PathBuf {
     let last_index = snapshot.last_index().unwrap_or(0);
     dir.join(format!("{number:016x}-{last_index:016x}{SUFFIX}"))
 }
 
-/// Gives the file that name, durable only after a sync of the directory.
+/// Renames the snapshot file. The rename is durable only after the directory is synced.
 fn rename_to(
     snapshot: &StoredSnapshot,
     disk: &dyn Disk,
@@ -250,7 +250,7 @@ fn rename_to(
     Ok(())
 }
 
-/// Published files, oldest first.
+/// Lists the published files, oldest first.
 fn published(disk: &dyn Disk, dir: &Path) -> Result<Vec<Name>, SnapshotError> {
     let mut names: Vec<Name> = entries(disk, dir)?
         .into_iter()
@@ -292,7 +292,7 @@ fn put_aside(
         .collect()
 }
 
-/// What an earlier start put aside, and has told nobody of.
+/// Lists files that an earlier startup quarantined and that have not been reported yet.
 fn already_aside(disk: &dyn Disk, dir: &Path) -> Result<Vec<DamagedSnapshot>, SnapshotError> {
     let aside = entries(disk, dir)?
         .into_iter()

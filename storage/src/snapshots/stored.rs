@@ -1,5 +1,5 @@
-//! A whole, verified snapshot file, published or about to be: what openraft is handed as snapshot
-//! data, read in chunks to send or as a stream to load.
+//! A complete, verified snapshot file, which serves as openraft's snapshot data. It is read in
+//! chunks for sending, or as a stream for loading.
 
 use std::io::{self, Read};
 use std::path::{Path, PathBuf};
@@ -11,8 +11,8 @@ use crate::disk::{Disk, DiskFile};
 use crate::raft_types::SnapshotMeta;
 use proto_types::FleetId;
 
-/// A verified snapshot. Clones are handles to the same file, which stays readable after a newer
-/// one has replaced it. One that was never published is removed with its last handle.
+/// A verified snapshot. Clones share the same file, which stays readable after a newer snapshot
+/// replaces it. An unpublished snapshot is deleted when its last handle is dropped.
 #[derive(Debug, Clone)]
 pub struct StoredSnapshot {
     inner: Arc<Inner>,
@@ -29,7 +29,7 @@ struct Inner {
     digest: SnapshotDigest,
 }
 
-/// Where the file is, and whether that is its own name.
+/// The file's current path, and whether it has been published.
 #[derive(Debug)]
 pub(super) struct Place {
     pub(super) path: PathBuf,
@@ -37,7 +37,7 @@ pub(super) struct Place {
 }
 
 impl StoredSnapshot {
-    /// Opens a file and reads it through.
+    /// Opens a file and verifies all of it.
     pub(super) fn verify(
         disk: &Arc<dyn Disk>,
         path: &Path,
@@ -52,34 +52,32 @@ impl StoredSnapshot {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    /// What it covers.
     #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.inner.meta
     }
 
-    /// Index of the last entry it covers; `None` when it covers none.
+    /// Returns the index of the last entry covered, if any.
     #[must_use]
     pub fn last_index(&self) -> Option<u64> {
         self.inner.meta.last_log_id.map(|id| id.index)
     }
 
-    /// Length of the content.
+    /// Returns the content length.
     #[must_use]
     pub fn content_bytes(&self) -> u64 {
         self.inner.content_bytes
     }
 
-    /// SHA-256 of the content: sent along, so that the receiver can compare.
+    /// Returns the SHA-256 of the content, which is sent with the snapshot so that the receiver can
+    /// verify it.
     #[must_use]
     pub fn digest(&self) -> SnapshotDigest {
         self.inner.digest
     }
 
-    /// Part of the content; fewer bytes than asked for only at its end, none after it.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Reads up to `bytes_max` bytes of content at `offset`. Returns fewer only at the end of the
+    /// content.
     pub fn read(&self, offset: u64, bytes_max: usize) -> io::Result<Vec<u8>> {
         let left = self.inner.content_bytes.saturating_sub(offset);
         let bytes = usize::try_from(left).unwrap_or(usize::MAX).min(bytes_max);
@@ -89,13 +87,13 @@ impl StoredSnapshot {
         Ok(chunk)
     }
 
-    /// The content as a stream, from its start.
+    /// Returns a reader at the start of the content.
     #[must_use]
     pub fn reader(&self) -> SnapshotReader {
         SnapshotReader { snapshot: self.clone(), at: 0 }
     }
 
-    /// Whether its file is in that directory of that disk.
+    /// Returns whether the file is in `dir` on `disk`.
     pub(super) fn is_in(&self, disk: &Arc<dyn Disk>, dir: &Path) -> bool {
         let is_same_disk = std::ptr::addr_eq(Arc::as_ptr(disk), Arc::as_ptr(&self.inner.disk));
         is_same_disk && self.place().path.parent() == Some(dir)
@@ -110,13 +108,13 @@ impl Drop for Inner {
     fn drop(&mut self) {
         let place = self.place.get_mut().unwrap_or_else(PoisonError::into_inner);
         if !place.is_published {
-            // What cannot be removed now is removed when the store opens next.
+            // If this fails, the file is removed the next time the store is opened.
             let _ = self.disk.remove(&place.path);
         }
     }
 }
 
-/// The content of a snapshot as a stream.
+/// Streams the content of a snapshot.
 #[derive(Debug)]
 pub struct SnapshotReader {
     snapshot: StoredSnapshot,

@@ -1,5 +1,5 @@
-//! Writing a snapshot file, built here or received: under a temporary name until it is whole,
-//! synced and read back.
+//! Writes a locally built or received snapshot. The file keeps a temporary name until it is
+//! complete, synced and verified.
 
 use std::io::{self, Write};
 use std::path::PathBuf;
@@ -11,11 +11,11 @@ use super::{SnapshotDigest, SnapshotError, StoredSnapshot, form};
 use crate::disk::{Disk, DiskFile};
 use crate::raft_types::SnapshotMeta;
 
-/// Small writes are gathered to this many bytes.
+/// Size of the buffer that batches small writes.
 const BUFFER_BYTES: usize = 256 << 10;
 
-/// A snapshot in the making. Write the content, through [`SnapshotWriter::write`] or as
-/// [`std::io::Write`], then [`SnapshotWriter::finish`]; dropped before, it is removed.
+/// Writes a snapshot. Add content with [`SnapshotWriter::write`] or [`std::io::Write`], then call
+/// [`SnapshotWriter::finish`]. Dropping an unfinished writer deletes the file.
 #[derive(Debug)]
 pub struct SnapshotWriter {
     disk: Arc<dyn Disk>,
@@ -52,28 +52,24 @@ impl SnapshotWriter {
         Ok(writer)
     }
 
-    /// Bytes of content so far.
+    /// Returns the number of content bytes written so far.
     #[must_use]
     pub fn content_bytes(&self) -> u64 {
         self.at + self.buffer.len() as u64 - self.content_at
     }
 
-    /// Adds to the content.
-    ///
-    /// # Errors
-    /// As the system reports it.
+    /// Appends to the content.
     pub fn write(&mut self, bytes: &[u8]) -> Result<(), SnapshotError> {
         self.hash.update(bytes);
         self.put(bytes)
     }
 
-    /// Ends the file, brings it to stable storage and reads it back. With `expected`, the digest
-    /// must also be that one. The result is whole, but not yet the node's snapshot: that is
-    /// [`super::SnapshotStore::publish`].
+    /// Writes the trailer, syncs the file and verifies it by reading it back. The result becomes
+    /// the node's snapshot only after [`super::SnapshotStore::publish`].
     ///
     /// # Errors
-    /// [`SnapshotError::WrongDigest`]; [`SnapshotError::Damaged`] when it does not read back as
-    /// written; or as the system reports it.
+    /// Returns [`SnapshotError::WrongDigest`] if the digest differs from `expected`, and
+    /// [`SnapshotError::Damaged`] if verification fails.
     pub fn finish(
         mut self,
         expected: Option<SnapshotDigest>,
@@ -91,7 +87,7 @@ impl SnapshotWriter {
             file.sync_all().map_err(SnapshotError::io("sync", &self.path))?;
         }
         let stored = StoredSnapshot::verify(&self.disk, &self.path, self.fleet, false)?;
-        // From here on the file is the result's to remove.
+        // The returned snapshot is now responsible for removing the file.
         self.file = None;
         Ok(stored)
     }
@@ -133,7 +129,7 @@ impl Write for SnapshotWriter {
         }
     }
 
-    /// Nothing: `finish` syncs, and only that counts.
+    /// Does nothing. Only `finish` makes the data durable.
     fn flush(&mut self) -> io::Result<()> {
         Ok(())
     }
@@ -142,7 +138,7 @@ impl Write for SnapshotWriter {
 impl Drop for SnapshotWriter {
     fn drop(&mut self) {
         if self.file.is_some() {
-            // What cannot be removed now is removed when the store opens next.
+            // If this fails, the file is removed the next time the store is opened.
             let _ = self.disk.remove(&self.path);
         }
     }

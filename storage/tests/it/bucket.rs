@@ -1,5 +1,5 @@
-//! Bundles in an object store: the suite that holds for every store of bundles, and what goes wrong
-//! on the way to a bucket. The same suite over a real S3 server is in the tests package.
+//! Tests for bundles in an object store: the bundle store conformance suite and injected faults.
+//! The `tests` package runs the same suite against a real S3 server.
 
 use std::fmt;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -24,28 +24,28 @@ use tokio::runtime::Runtime;
 
 const GENERATION: LogIndex = LogIndex::new(7);
 
-/// What goes wrong, once.
+/// A fault that is injected once.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Wrong {
-    /// A 503 to a put, after which nothing is there.
+    /// A put fails with 503 and stores nothing.
     Put,
-    /// The put is done, and its answer lost.
+    /// A put succeeds, but its response is lost.
     PutAnswer,
-    /// The put stores half of the bytes and says that all is well.
+    /// A put stores half of the bytes and reports success.
     PutTruncates,
-    /// A part of a long upload is not taken.
+    /// One part of a multipart upload fails.
     Part,
-    /// The last request of a long upload fails.
+    /// The completion request of a multipart upload fails.
     Complete,
-    /// A 503 to a get.
+    /// A get fails with 503.
     Get,
-    /// The object is not to be seen yet.
+    /// The object is not visible yet.
     NotFoundYet,
-    /// Deleting fails.
+    /// A delete fails.
     Delete,
 }
 
-/// A store that does what it is told wrong.
+/// An in-memory object store with fault injection.
 #[derive(Debug, Clone)]
 struct Faulty {
     inner: Arc<InMemory>,
@@ -219,7 +219,7 @@ fn bucket_names_are_of_bundle_and_generation_and_generations_do_not_meet() {
     let later = store.of(LogIndex::new(9));
     assert!(!later.contains(&id).unwrap());
     put(&later, b"sealed").unwrap();
-    // Late, by somebody who thinks that the first one is over: it is, and nothing else.
+    // A late deletion of the first generation must not affect the later one.
     store.delete(&id).unwrap();
     assert_eq!(later.read(&id).unwrap(), b"sealed");
     let objects = later.objects().unwrap();
@@ -278,7 +278,7 @@ fn bucket_object_that_two_readers_put_aside_is_not_lost_between_them() {
     let id = put(&store, b"sealed").unwrap();
     store.quarantine(&id).unwrap();
     assert!(store.bring_back(&id).unwrap());
-    // The other one had copied it aside as well, and now deletes what it found bad.
+    // A second reader has also copied the object to quarantine, and now deletes the original.
     let name = store.bucket().list("").unwrap().remove(0).name;
     assert!(name.ends_with(&format!("{id}-7")) && !name.starts_with("quarantine"), "{name}");
     store.bucket().delete(&name).unwrap();
@@ -298,7 +298,7 @@ fn bucket_that_does_not_show_a_new_object_yet_acknowledges_nothing() {
     let id = BundleId::of(b"sealed");
     store.begin(&id, 6).unwrap();
     store.write(&id, 0, b"sealed").unwrap();
-    // Seen neither by the read nor by the look at its length that follows.
+    // The object is not visible yet when the upload is read back.
     faulty.inject(Wrong::NotFoundYet);
     let error = store.finish(&id, 6).unwrap_err();
     assert!(matches!(error, BundleError::NotFound { .. }), "{error}");

@@ -1,24 +1,27 @@
-//! The harness of the crash suites. A scenario does something over a disk and notes what was
-//! acknowledged; the harness cuts the power at every operation and asks whether it all is there,
-//! then lets the disk lie about one sync after the other and demands that somebody notices.
+//! Crash test harness. A scenario runs on a simulated disk and records which writes were
+//! acknowledged.
+//!
+//! The harness cuts the power at every operation and checks that those writes survive. It can also
+//! drop each sync in turn and require that the check detects the loss.
 
 use std::collections::BTreeMap;
 
 use storage::disk::sim::{Loss, SimDisk, SyncCall};
 
-/// Something that is done over a disk, and what must be true of the disk afterwards.
+/// A disk workload and the conditions that must hold after a crash.
 pub(crate) trait Scenario {
-    /// What was acknowledged.
+    /// The record of acknowledged writes.
     type Acknowledged: Default;
 
-    /// Does it all, from an empty disk. `Err` when the disk refused, which ends the run.
+    /// Runs the workload on an empty disk. Stops with `Err` at the first disk failure.
     fn run(&self, disk: &SimDisk, acknowledged: &mut Self::Acknowledged) -> Result<(), String>;
 
-    /// Opens everything again after a crash and compares. `Err` says what is not as it must be.
+    /// Reopens the data after a crash and compares it with `acknowledged`. `Err` describes the
+    /// mismatch.
     fn check(&self, disk: &SimDisk, acknowledged: &Self::Acknowledged) -> Result<(), String>;
 }
 
-/// What a crash may leave of unsynced writes.
+/// The ways in which a crash can affect unsynced writes.
 pub(crate) const LOSSES: [Loss; 8] = [
     Loss::Nothing,
     Loss::Unsynced,
@@ -43,19 +46,18 @@ pub(crate) fn at_every_operation<S: Scenario>(scenario: &S) {
     }
 }
 
-/// How much a sync is asked to matter.
+/// Specifies whether dropping a sync must be detectable.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Site {
-    /// Whenever it is done.
+    /// Dropping this sync must be detected.
     Always,
-    /// In at least one of the places of the scenario that give this name.
+    /// Dropping at least one of the syncs with this name must be detected.
     Once(&'static str),
-    /// Not here: why.
+    /// This sync is exempt, for the given reason.
     Excused(&'static str),
 }
 
-/// Lets the disk ignore one sync after the other, and demands that some power cut then loses
-/// something that was acknowledged.
+/// Drops each sync in turn, and asserts that some power cut then loses acknowledged data.
 pub(crate) fn every_sync_matters<S: Scenario>(
     scenario: &S,
     site: impl Fn(&SyncCall, usize) -> Site,
@@ -70,7 +72,8 @@ pub(crate) fn every_sync_matters<S: Scenario>(
         if matches!(site, Site::Excused(_)) {
             continue;
         }
-        // Cuts before it show nothing of it, and those soon after it the most.
+        // Earlier cuts cannot reveal the dropped sync, and those right after it are the most likely
+        // to.
         let is_noticed = (sync.number + 1..=operations + 1)
             .any(|cut_at| cut(scenario, cut_at, Loss::Unsynced, Some(number)).is_err());
         match site {
@@ -87,7 +90,8 @@ pub(crate) fn every_sync_matters<S: Scenario>(
     assert!(problems.is_empty(), "nobody misses these syncs:{problems}");
 }
 
-/// Cuts the power before one operation, with one sync ignored if asked, and checks.
+/// Cuts the power before one operation, optionally dropping one sync, and runs the scenario's
+/// check.
 pub(crate) fn cut<S: Scenario>(
     scenario: &S,
     number: u64,
@@ -100,14 +104,14 @@ pub(crate) fn cut<S: Scenario>(
         disk.ignore_sync(sync);
     }
     let mut acknowledged = S::Acknowledged::default();
-    // An error is the power cut, or the scenario itself finding out about the ignored sync.
+    // An error comes either from the power cut or from the scenario detecting the dropped sync.
     let ended = scenario.run(&disk, &mut acknowledged);
     if let Err(problem) = &ended
         && disk.operations() < number
     {
         return Err(problem.clone());
     }
-    // Over now, whether it came or not; the check is done on an honest disk.
+    // Disable the faults, whether or not they fired, so that the check runs on a reliable disk.
     disk.fail_from(u64::MAX);
     disk.ignore_sync(usize::MAX);
     disk.crash(loss);

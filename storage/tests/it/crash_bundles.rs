@@ -1,5 +1,5 @@
-//! Bundle files under power cuts and lies: what was finished is held, whole; what was deleted or
-//! quarantined stays away; and nothing half-written is ever held.
+//! Crash tests for bundle files, with power cuts and dropped syncs. Finished bundles stay intact,
+//! deleted or quarantined ones do not reappear, and partial ones are never listed.
 
 use std::collections::BTreeSet;
 
@@ -62,8 +62,8 @@ impl Scenario for BundleStory {
             result.map_err(|e| e.to_string())?;
             acknowledged.gone.insert(seed);
         }
-        // The process is killed between the rename of a bundle and the sync of its directory; the
-        // next one sees the file, answers that it holds it, and that answer is counted.
+        // Kill the process between renaming a bundle and syncing its directory. If the next process
+        // reports the bundle as stored, that counts as an acknowledgment.
         let name = BundleId::of(&content(4)).to_string();
         let dir = format!("{}/{}", &name[..2], &name[2..4]);
         disk.label("killed");
@@ -76,7 +76,8 @@ impl Scenario for BundleStory {
                 acknowledged.held.insert(4);
             }
         }
-        // The same with the removal of one: the next process does not see it, and that is counted.
+        // Do the same for a deletion. If the next process reports the bundle as absent, it must
+        // stay absent.
         acknowledged.held.remove(&3);
         disk.kill_at(Operation::SyncDir, "/home/bundles/");
         if store.delete(&BundleId::of(&content(3))).is_err() {
@@ -106,10 +107,10 @@ impl Scenario for BundleStory {
                 }
             }
         }
-        // And what was under way can be done again, resumed or anew.
+        // Interrupted uploads can be resumed or restarted.
         for seed in 1..=5 {
             if put(&store, seed).is_err() {
-                // A partial file that lost bytes is refused once, and then begun anew.
+                // A partial file that lost bytes is rejected once, and then the upload restarts.
                 put(&store, seed)?;
             }
         }

@@ -1,6 +1,6 @@
-//! What a coordinator does to its files when something was wrong with them, under power cuts: bad
-//! copies put aside and replaced, uploads begun anew, bundles that the log carried, the audit log's
-//! segments. What was whole before stays whole, and what was replaced is the new one.
+//! Crash tests for a coordinator's file repairs: quarantining and replacing damaged copies,
+//! restarting uploads, and storing inline bundles and audit log segments. Intact files must stay
+//! intact, and replacements must persist.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -23,11 +23,11 @@ pub(crate) struct CareStory;
 
 #[derive(Default)]
 pub(crate) struct Acknowledged {
-    /// Bundles that are held, by their content.
+    /// The contents of the stored bundles.
     held: Vec<Vec<u8>>,
-    /// Segments of the audit log that are there.
+    /// The stored audit log segments.
     audit: BTreeMap<u64, Vec<u8>>,
-    /// A snapshot at least this new is there.
+    /// Minimum index that the newest snapshot must cover.
     snapshot: Option<u64>,
 }
 
@@ -52,7 +52,8 @@ fn upload(store: &FileBundleStore, bytes: &[u8]) -> Result<(), String> {
     sent.map_err(|e| words(&e))
 }
 
-/// The log reaches from its beginning to there: what a damaged snapshot covered is still in it.
+/// Returns the bounds of an unpurged log, which still has every entry that a damaged snapshot
+/// covered.
 fn whole_log() -> LogBounds {
     LogBounds { purged: None, last: Some(log_id(1, 1, 99)) }
 }
@@ -64,24 +65,24 @@ impl Scenario for CareStory {
         let dir = home(disk).map_err(|e| words(&e))?;
         let store = bundles(&dir)?;
 
-        // Somebody was mistaken about its length, and left more than the bundle has.
+        // An upload with the wrong length leaves a partial file that is longer than the bundle.
         let first = vec![7_u8; 300];
         let id = BundleId::of(&first);
         store.begin(&id, 900).map_err(|e| words(&e))?;
         store.write(&id, 0, &[9; 800]).map_err(|e| words(&e))?;
         upload(&store, &first)?;
         told.held.push(first.clone());
-        // A bad copy is put aside and brought anew.
+        // Quarantine a damaged copy and upload it again.
         told.held.clear();
         store.quarantine(&id).map_err(|e| words(&e))?;
         upload(&store, &first)?;
         told.held.push(first);
-        // One that the log carried, durable only with the sync.
+        // A bundle carried inline in the log is durable only after the sync.
         let carried = vec![3_u8; 200];
         store.put(&BundleId::of(&carried), &carried).map_err(|e| words(&e))?;
         store.sync().map_err(|e| words(&e))?;
         told.held.push(carried);
-        // What a process that died was putting, and the next start removes.
+        // A dead process left a temporary file, which the next startup removes.
         let left = Path::new("/home/bundles/partial/left.put");
         disk.create(left).and_then(|file| file.write_at(0, b"half")).map_err(|e| words(&e))?;
         drop(store);
@@ -108,10 +109,10 @@ impl Scenario for CareStory {
             snapshots.publish(&built).map_err(|e| words(&e))?;
             told.snapshot = Some(index);
         }
-        // One that nobody wants any more.
+        // Drop a snapshot without publishing it.
         drop(build(&snapshots, 30).map_err(|e| words(&e))?);
         drop(snapshots);
-        // The newest rots; the one before it serves, and the log makes up for the rest.
+        // Corrupt the newest snapshot. The previous one and the log together replace it.
         let newest =
             disk.files().into_iter().rfind(|path| path.extension().is_some_and(|e| e == "snap"));
         told.snapshot = Some(10);
@@ -157,7 +158,8 @@ impl Scenario for CareStory {
         }
         let is_left = |path: &Path| path.extension().is_some_and(|e| e == "tmp" || e == "put");
         let left: Vec<_> = disk.files().into_iter().filter(|path| is_left(path)).collect();
-        // The next segment of the log is prepared there; the audit log writes over its own.
+        // Exempt the preallocated log segment, and the audit log, which overwrites its own
+        // temporary files.
         let left: Vec<_> = left
             .iter()
             .filter(|path| !path.starts_with("/home/log") && !path.starts_with("/home/audit"))

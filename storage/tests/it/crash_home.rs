@@ -1,4 +1,4 @@
-//! The data directory under power cuts and lies, while it is made and when it is opened.
+//! Crash tests for creating and opening the data directory, with power cuts and dropped syncs.
 
 use proto_types::{Code, Level};
 use storage::disk::sim::{Loss, SimDisk};
@@ -7,7 +7,7 @@ use storage::home::DataDir;
 use crate::crash::{Scenario, Site, at_every_operation, every_sync_matters};
 use crate::world::{HOME, Step, handed_in, home, home_path, identity, open_log, reopen};
 
-/// Made by one process, opened by the next one, which at once acknowledges a vote.
+/// One process creates the directory. The next opens it and immediately acknowledges a vote.
 pub(crate) struct HomeStory;
 
 #[derive(Default)]
@@ -44,8 +44,9 @@ impl Scenario for HomeStory {
     }
 }
 
-/// Of the syncs of a home that is made: /, HOME's content, /home, /home again with its parts, three
-/// of the log's, HOME's content, /home; then one of /home whenever it is opened.
+/// Classifies the syncs made while creating a data directory. In order, they are: `/`, the `HOME`
+/// file, `/home`, `/home` with its subdirectories, three for the log, the `HOME` file, and `/home`.
+/// Each open then syncs `/home` once.
 pub(crate) fn home_site(number: usize) -> Site {
     match number {
         0 | 1 | 7 | 8 => Site::Always,
@@ -75,8 +76,9 @@ fn home_every_sync_is_missed_when_left_out() {
     });
 }
 
-/// Raised by a program of level 2. Whatever happened, that program opens it again; one of level 1
-/// does exactly when the level is not above it, and never when the raise was acknowledged.
+/// A level 2 build raises the feature level. After any crash, that build can reopen the directory.
+/// A level 1 build can open it only if the level is still 1, and never after the raise was
+/// acknowledged.
 pub(crate) struct RaiseStory;
 
 impl Scenario for RaiseStory {
@@ -100,7 +102,7 @@ impl Scenario for RaiseStory {
     }
 }
 
-/// The directory's level as the newer program finds it, which the older one has to respect.
+/// Returns the level that the newer build sees, after checking that the older build respected it.
 fn home_after(
     older: Result<Level, storage::home::HomeError>,
     disk: &SimDisk,
@@ -122,8 +124,8 @@ fn home_raised_survives_a_power_cut_at_every_operation() {
 
 #[test]
 fn home_a_process_killed_before_the_last_sync_does_not_cost_what_the_next_acknowledged() {
-    // Counts the operations of making it, then kills the process before the very last: the
-    // directory sync that makes `ready` durable. The next process sees `ready` all the same.
+    // Count the operations needed to create the directory, then kill the process before the last
+    // one: the directory sync that makes `ready` durable. The next process still sees `ready`.
     let measured = SimDisk::new();
     drop(home(&measured).unwrap());
     let last = measured.operations();

@@ -1,5 +1,5 @@
-//! The log under power cuts and lies: what was acknowledged is there, and every single sync of
-//! log and marker is missed when the disk leaves it out.
+//! Crash tests for the Raft log. Acknowledged records survive any power cut, and dropping any sync
+//! of the log or marker is detected.
 
 use std::path::Path;
 
@@ -14,8 +14,8 @@ use crate::world::{
     Content, Failing, Step, content_of, home, home_path, open_log, reopen, segments,
 };
 
-/// Votes, appends, truncation and purge over several segments, restarts, and processes killed at
-/// the two places where something is visible and not yet durable.
+/// Votes, appends, truncations and purges across several segments, with restarts. Processes are
+/// killed at the two points where data is visible but not yet durable.
 const STORY: &[Step] = &[
     Step::Vote(1),
     Step::Append(1, 2, 20),
@@ -40,15 +40,16 @@ const STORY: &[Step] = &[
     Step::Append(3, 1, 300),
     Step::KillBeforeSync(3),
     Step::Append(3, 1, 20),
-    // A vote and entries that belong together, over the end of a segment.
+    // An atomic batch of a vote and entries at a segment boundary.
     Step::Whole(4, 3),
     Step::Append(4, 1, 20),
-    // In the middle of a segment: only the marker of the next start says that it must be there.
+    // In the middle of a segment, only the marker written at the next startup records that this
+    // must exist.
     Step::KillBeforeSync(4),
 ];
 
-/// Every sync of the log fails once, when something is there to be forgotten: the tail of a
-/// segment, the name of a segment, a vote, the marker's word on where the log begins.
+/// Fails each kind of sync once while there is data to lose: a segment's tail, a segment's name, a
+/// vote, and the marker's record of the first segment.
 const FAILING_STORY: &[Step] = &[
     Step::Vote(1),
     Step::Append(1, 2, 20),
@@ -68,7 +69,7 @@ const FAILING_STORY: &[Step] = &[
     Step::FailSync(Failing::Append(4)),
 ];
 
-/// The steps of a story.
+/// A scenario made of log steps.
 pub(crate) struct LogStory(Vec<Step>);
 
 pub(crate) fn log_story() -> LogStory {
@@ -77,14 +78,14 @@ pub(crate) fn log_story() -> LogStory {
 
 #[derive(Default)]
 pub(crate) struct Acknowledged {
-    /// Whether the data directory was once made to its end.
+    /// Whether the data directory was ever fully created.
     is_made: bool,
     content: Content,
-    /// What the step under way would make of it.
+    /// The content if the step in progress completes.
     maybe: Option<Content>,
-    /// Whether the marker is up to date, so that no loss at all may go unnoticed.
+    /// Whether the marker is up to date, in which case any loss must be detected.
     is_settled: bool,
-    /// Steps that ended the process since a sync failed.
+    /// Number of steps in which a failed sync terminated the process.
     failed_syncs: usize,
 }
 
@@ -125,7 +126,7 @@ impl Scenario for LogStory {
                     fail_to_open(disk, acknowledged)?;
                 }
                 (dir, log) = open(disk, &mut acknowledged.is_made)?;
-                // Whatever is seen now is what the node acts on, so it must stay.
+                // The node acts on the content that it sees now, so that content must persist.
                 let found = content_of(&log).map_err(|e| e.to_string())?;
                 if found != before && found != step.after(&before) {
                     return Err(format!("after {step:?}: {found:?}"));
@@ -169,7 +170,7 @@ impl Scenario for LogStory {
         if found != acknowledged.content && Some(&found) != acknowledged.maybe.as_ref() {
             return Err(format!("expected {:?}, found {found:?}", acknowledged.content));
         }
-        // And life goes on: what is appended now survives the next cut.
+        // The log remains usable: a new append survives the next power cut.
         let dir = home(disk).map_err(|e| e.to_string())?;
         let mut log = open_log(&dir).map_err(|e| e.to_string())?;
         let step = Step::Append(9, 1, 40);
@@ -197,8 +198,8 @@ fn open(disk: &SimDisk, is_made: &mut bool) -> Result<(DataDir, RaftLogStore), S
     Ok((dir, log))
 }
 
-/// Starts that fail in turn at their own syncs, as far as they come to them: what one of them wrote
-/// anew is forgotten as well, and none may make the next believe it.
+/// Runs startups whose own syncs fail, if they get that far. Data that such a startup rewrote is
+/// lost too, and the next startup must not trust it.
 fn fail_to_open(disk: &SimDisk, acknowledged: &mut Acknowledged) -> Result<(), String> {
     for path in [".wal", "MARKER"] {
         disk.fail_path(Operation::SyncFile, path, std::io::ErrorKind::Other, 1);
@@ -213,7 +214,7 @@ fn fail_to_open(disk: &SimDisk, acknowledged: &mut Acknowledged) -> Result<(), S
     Ok(())
 }
 
-/// Whether the power cut of the harness has come, and not only the end of the process.
+/// Returns whether the harness has cut the power, as opposed to only killing the process.
 fn is_cut(disk: &SimDisk) -> bool {
     disk.exists(Path::new("/")).is_err_and(|error| error.to_string().contains("power cut"))
 }
@@ -229,7 +230,7 @@ fn refuses_or_keeps(disk: &SimDisk, acknowledged: &Acknowledged, how: &str) -> R
 
 fn flip_last_byte(disk: &SimDisk, path: &Path) -> Result<(), String> {
     let content = disk.content(path).map_err(|e| e.to_string())?;
-    // A frame ends in zeros of padding; its last byte that is none is safely inside.
+    // A frame ends with zero padding, so its last nonzero byte is always inside it.
     let last = content.iter().rposition(|b| *b != 0).unwrap_or(0);
     disk.flip_bit(path, last as u64, 0).map_err(|e| e.to_string())
 }
@@ -241,7 +242,7 @@ fn invariant_r2_the_log_survives_a_power_cut_at_every_operation() {
 
 #[test]
 fn invariant_r2_what_a_failed_sync_forgot_is_written_anew_before_it_is_believed() {
-    // Each of the faults comes, or the story proves nothing.
+    // Every fault must fire, or the scenario tests nothing.
     let mut acknowledged = Acknowledged::default();
     LogStory(FAILING_STORY.to_vec()).run(&SimDisk::new(), &mut acknowledged).unwrap();
     let failing = FAILING_STORY.iter().filter(|step| matches!(step, Step::FailSync(_))).count();
@@ -266,7 +267,7 @@ fn invariant_r2_a_torn_tail_whose_cut_was_forgotten_is_cut_anew() {
     assert!(open(&disk, &mut is_made).is_err());
     disk.crash(Loss::Nothing);
     let (dir, mut log) = open(&disk, &mut is_made).unwrap();
-    // Changes segments: what were left of the torn frame would stand behind the seal.
+    // This append rotates the segment, so any remains of the torn frame would follow the seal.
     let second = Step::Append(1, 1, 500);
     second.perform(&mut log, &before).unwrap();
     drop((log, dir));
@@ -281,15 +282,15 @@ fn invariant_r2_every_sync_of_log_and_marker_is_missed_when_left_out() {
         match (sync.during, &*name) {
             ("home", _) if sync.path.starts_with("/home/log") => Site::Always,
             ("home", _) => home_site(number),
-            // Only after a kill is there something at open that is visible and not yet durable.
+            // Only after a kill does an open find data that is visible but not yet durable.
             ("open", "MARKER") => Site::Once("the marker at open"),
             ("open", _) => Site::Once("the last segment at open"),
             (_, "NEXT.tmp") => Site::Excused(
                 "zeros that nobody reads, synced so that the sync of the header has less to do",
             ),
             ("killed", _) => Site::Excused("made up for by the open that follows"),
-            // `Step::Whole` over the end of a segment: before its vote is acknowledged the marker is
-            // synced once more, behind the frame.
+            // For the atomic batch at a segment boundary, the marker is synced again after the
+            // frame, before the vote is acknowledged.
             ("work", "MARKER") if number == 105 => {
                 Site::Excused("nothing is acknowledged between this sync and the vote's own")
             }
@@ -298,7 +299,7 @@ fn invariant_r2_every_sync_of_log_and_marker_is_missed_when_left_out() {
     });
 }
 
-/// Steps drawn at random that fit one after the other.
+/// Builds a valid sequence of steps from random choices.
 fn story(choices: &[(u8, u16)]) -> Vec<Step> {
     let mut content = Content::default();
     let mut steps = Vec::new();

@@ -1,6 +1,6 @@
-//! Log and snapshots together, as a coordinator uses them: the log is purged on the strength of a
-//! snapshot, and a snapshot that came from the leader takes the place of entries that never came.
-//! After any power cut the two still make the whole state up to what was acknowledged.
+//! Crash tests for the log and snapshots together, as a coordinator uses them. The log is purged
+//! after a snapshot, and a snapshot from the leader replaces missing entries. After any power cut,
+//! the two still hold all acknowledged state.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ use crate::world::{Content, append, content_of, home, open_log, wait};
 
 pub(crate) struct NodeStory;
 
-/// The last entry that was acknowledged, as part of the log or of a snapshot.
+/// Index of the last acknowledged entry, in the log or in a snapshot.
 #[derive(Default)]
 pub(crate) struct Acknowledged(Option<u64>);
 
@@ -55,7 +55,8 @@ fn cover(log: &mut RaftLogStore, snapshots: &SnapshotStore, index: u64) -> Resul
     wait(log.purge(log_id(1, 1, index))).map_err(|e| words(&e))
 }
 
-/// What is kept beside them for a full disk, and known of how it fills and of the others. A power cut may take any of it.
+/// Writes the disk space reserve, free space samples and peer acknowledgment marks. A power cut may
+/// lose any of them.
 fn keep_room(disk: &SimDisk, dir: &DataDir) -> std::io::Result<()> {
     let room = ReservedDisk::new(Arc::new(disk.clone()), dir.path(), 64);
     room.hold(0)?;
@@ -82,7 +83,7 @@ impl Scenario for NodeStory {
         cover(&mut log, &snapshots, 9)?;
         drop((dir, log, snapshots));
         let (_dir, mut log, snapshots) = open(disk)?;
-        // It was away for long: the leader has purged what would follow, and sends a snapshot.
+        // After a long outage, the leader has purged the next entries and sends a snapshot.
         cover(&mut log, &snapshots, 40)?;
         told.0 = Some(40);
         grow(&mut log, 41, 44, told)

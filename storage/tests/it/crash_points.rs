@@ -1,5 +1,5 @@
-//! Every durable step has a crash test: the steps that the stories of this binary go through, at each
-//! of which the power is cut before and after it, are compared with the list of all there are.
+//! Checks that every durable step has a crash test, by comparing the steps that the crash scenarios
+//! perform with the full list. The scenarios cut the power before and after each step.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -52,13 +52,13 @@ fn invariant_r2_every_durable_step_has_a_crash_test() {
     assert!(missed.is_empty(), "no story goes through these any more: {missed:?}");
 }
 
-/// One long record at the end of a log, of which any sectors may have arrived.
+/// The log ends with one long record, of which any subset of sectors may have been written.
 #[test]
 fn invariant_r2_a_last_record_torn_at_any_sector_is_cut_off() {
     use crate::world::{Content, Step, home, open_log, reopen, segments};
     const SECTOR: usize = 512;
 
-    /// Whether a sector arrived, with `at` the one that is looked at.
+    /// Returns whether `sector` was written, for a tear at sector `at`.
     type Arrived = fn(sector: usize, at: usize) -> bool;
 
     for last in [Step::Append(2, 1, 5_000), Step::Append(2, 9, 700), Step::Whole(2, 40)] {
@@ -70,7 +70,7 @@ fn invariant_r2_a_last_record_torn_at_any_sector_is_cut_off() {
             step.perform(&mut log, &before).unwrap();
             before = step.after(&before);
         }
-        // A segment has room for the record before it comes, so that only the record is torn.
+        // The segment's space is allocated in advance, so only the record is torn.
         last.perform(&mut log, &before).unwrap();
         let after = last.after(&before);
         drop((log, dir));
@@ -93,13 +93,14 @@ fn invariant_r2_a_last_record_torn_at_any_sector_is_cut_off() {
                 for sector in first..sectors {
                     let end = ((sector + 1) * SECTOR).min(whole.len());
                     if !has_arrived(sector, at) {
-                        // The segment's header was durable before.
+                        // The segment header was already durable.
                         content[(sector * SECTOR).max(64)..end].fill(0);
                     }
                 }
                 let fork = disk.fork();
                 fork.overwrite(&path, &content).unwrap();
-                // As it stood when the record was written: at the beginning of this segment.
+                // Reset the marker to its state when the record was written: the start of this
+                // segment.
                 let behind = behind(&disk, marker);
                 fork.overwrite(marker, &behind).unwrap();
                 let found = reopen(&fork).unwrap_or_else(|e| panic!("{last:?}, {how} {at}: {e}"));
@@ -115,7 +116,8 @@ fn invariant_r2_a_last_record_torn_at_any_sector_is_cut_off() {
     }
 }
 
-/// The marker with only its older slot, which says what was durable before the last write of it.
+/// Returns the marker with only its older slot, which holds the durable position before the last
+/// update.
 fn behind(disk: &SimDisk, marker: &std::path::Path) -> Vec<u8> {
     let mut content = disk.content(marker).unwrap();
     let counter =
@@ -129,7 +131,7 @@ fn behind(disk: &SimDisk, marker: &std::path::Path) -> Vec<u8> {
     content
 }
 
-/// The harness itself: with a sync left out, a story of its own kind is caught.
+/// Tests the harness: a dropped sync must make the scenario fail.
 #[test]
 fn crash_points_a_lost_sync_is_noticed_by_the_story_of_the_whole_node() {
     let disk = SimDisk::new();

@@ -1,5 +1,5 @@
-//! Snapshot files under power cuts and lies: a published snapshot is there, whole, and the node's
-//! newest; and the one before it until the next is.
+//! Crash tests for snapshot files, with power cuts and dropped syncs. A published snapshot stays
+//! intact and remains the newest until the next one is published.
 
 use std::io::ErrorKind;
 
@@ -11,26 +11,26 @@ use storage::snapshots::{SnapshotError, SnapshotStore, StoredSnapshot};
 use crate::crash::{Scenario, Site, at_every_operation, every_sync_matters};
 use crate::world::home;
 
-/// Several snapshots, at one of which the process ends.
+/// Publishes several snapshots, and kills the process during one of them.
 pub(crate) struct SnapshotStory(End);
 
 pub(crate) fn snapshot_story() -> SnapshotStory {
     SnapshotStory(End::BeforeSync)
 }
 
-/// Where it ends, between the rename and what makes it durable.
+/// The point between the rename and the directory sync at which the process is killed.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum End {
-    /// Killed before the sync of the directory.
+    /// Before the directory sync.
     BeforeSync,
-    /// Killed after that sync failed, so that the kernel forgot the name, and before the name was
-    /// taken back; the next start fails at the same.
+    /// After the directory sync failed, so that the kernel will not persist the name, and before
+    /// the file is removed. The same sync fails at the next startup.
     AfterFailedSync,
 }
 
 #[derive(Default)]
 pub(crate) struct Acknowledged {
-    /// Last index of the newest published one, and of one that might have been published.
+    /// Last index of the newest published snapshot. `maybe` is that of the one being published.
     newest: Option<u64>,
     maybe: Option<u64>,
 }
@@ -51,7 +51,7 @@ pub(crate) fn build(store: &SnapshotStore, index: u64) -> Result<StoredSnapshot,
     writer.finish(None)
 }
 
-/// The log has been purged up to what was published, as it is right after.
+/// Returns the bounds of a log that is purged up to `index`, as it is right after publishing.
 pub(crate) fn purged(index: Option<u64>) -> LogBounds {
     let id = index.map(|index| log_id(1, 1, index));
     LogBounds { purged: id, last: id }
@@ -81,7 +81,8 @@ impl Scenario for SnapshotStory {
             let built = build(&store, index).map_err(|e| e.to_string())?;
             let published = store.publish(&built);
             if is_killed && published.is_err() {
-                // Killed after the rename: the next process sees the file, and purges.
+                // The process was killed after the rename. The next one sees the file and purges
+                // the log.
                 drop((built, store, dir));
                 disk.crash(Loss::Nothing);
                 if self.0 == End::AfterFailedSync {
@@ -138,7 +139,7 @@ fn snapshots_survive_a_power_cut_at_every_operation() {
 
 #[test]
 fn snapshots_whose_name_a_failed_sync_forgot_are_named_anew_before_the_log_is_purged() {
-    // The file that could not be synced is what the next start goes on from.
+    // The next startup continues from the file whose name could not be synced.
     let (disk, story) = (SimDisk::new(), SnapshotStory(End::AfterFailedSync));
     story.run(&disk, &mut Acknowledged::default()).unwrap();
     assert!(

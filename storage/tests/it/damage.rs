@@ -1,5 +1,5 @@
-//! Damage that no crash explains, at every byte: of the log at or before the marker it is refused,
-//! after it cut off; HOME, snapshots and marker never turn into something else in silence.
+//! Corruption tests at every byte offset. Log damage up to the marker is rejected, and damage after
+//! it is truncated. Damage to `HOME` or the marker never silently changes the data.
 
 use std::path::{Path, PathBuf};
 
@@ -15,8 +15,8 @@ use crate::world::{
     segments,
 };
 
-/// Does the steps and stops like a killed process: nothing is closed, the marker stays behind
-/// unless a step settles it.
+/// Performs the steps and stops like a killed process. Nothing is closed, and the marker lags
+/// unless a step updates it.
 fn written(steps: &[Step]) -> (SimDisk, Content) {
     let disk = SimDisk::new();
     let dir = home(&disk).unwrap();
@@ -40,7 +40,7 @@ const SETTLED: &[Step] = &[
     Step::Settle,
 ];
 
-/// The last byte of a file that is not one of the zeros it was preallocated with.
+/// Returns the file's length without its trailing preallocated zeros.
 fn used_bytes(disk: &SimDisk, path: &Path) -> usize {
     disk.content(path).unwrap().iter().rposition(|b| *b != 0).unwrap() + 1
 }
@@ -63,7 +63,7 @@ fn log_damage_at_any_byte_before_the_marker_is_refused_with_file_offset_and_reme
             let damaged = disk.fork();
             damaged.flip_bit(path, offset as u64, (offset % 8) as u8).unwrap();
             let error = log_error(&damaged);
-            // The fleet, node and version in a header are under its checksum, too.
+            // The header's checksum also covers its fleet, node and version.
             let text = error.to_string();
             assert!(matches!(error, LogError::Damaged { .. }), "byte {offset}: {text}");
             assert_eq!(error.code(), Code::Damaged);
@@ -130,7 +130,7 @@ fn log_tail_torn_at_any_byte_of_the_last_batch_is_cut_off_and_the_log_goes_on() 
             torn.overwrite(&path, &content).unwrap();
             let found = reopen(&torn).unwrap();
             assert_eq!(found, before, "{how} at {at}");
-            // What was cut off does not come back behind what is written next.
+            // Truncated data must not reappear after the next write.
             let dir = home(&torn).unwrap();
             let mut log = open_log(&dir).unwrap();
             let step = Step::Append(6, 1, 4);
@@ -144,7 +144,7 @@ fn log_tail_torn_at_any_byte_of_the_last_batch_is_cut_off_and_the_log_goes_on() 
 
 #[test]
 fn log_damage_before_the_last_batch_is_refused_although_the_marker_is_behind() {
-    // No settling: only the last batch itself says that the one before it was durable.
+    // The marker is not updated, so only the last batch shows that the previous one was durable.
     let (earlier, _) = written(&[Step::Append(1, 1, 20)]);
     let (disk, _) = written(&[Step::Append(1, 1, 20), Step::Append(1, 1, 30)]);
     let path = segments(&disk).pop().unwrap();
@@ -160,7 +160,7 @@ fn log_damage_before_the_last_batch_is_refused_although_the_marker_is_behind() {
 
 #[test]
 fn log_a_vote_has_no_window_in_which_damage_looks_like_a_torn_tail() {
-    // Nothing follows it and nobody settles: the marker went with the vote.
+    // No batch or idle update follows the vote: the marker is written with the vote itself.
     let (disk, _) = written(&[Step::Append(1, 1, 20), Step::Vote(2)]);
     let path = segments(&disk).pop().unwrap();
     for offset in 64..used_bytes(&disk, &path) {
@@ -187,7 +187,7 @@ fn log_a_missing_segment_marker_or_directory_is_refused_and_never_begun_anew() {
     assert!(matches!(error, HomeError::Log(LogError::Missing { .. })), "{error}");
     assert_eq!(error.code(), Code::Damaged);
 
-    // The directory as a whole, as if somebody had deleted it: on the real disk.
+    // Delete the entire log directory, on a real disk.
     let directory = tempfile::tempdir().unwrap();
     let path = directory.path().join("home");
     let real = || std::sync::Arc::new(storage::disk::RealDisk);
@@ -257,7 +257,7 @@ fn home_damaged_at_any_byte_is_refused() {
 fn invariant_r2_home_from_before_it_was_finished_costs_no_log() {
     let (disk, content) = written(&[Step::Vote(3), Step::Append(3, 2, 20)]);
     let unfinished = SimDisk::new();
-    // Of the same node, whose process died while the directory was made.
+    // Create a directory for the same node, and kill the process partway through.
     unfinished.kill_at(storage::disk::sim::Operation::Create, "/home/log");
     DataDir::create(handed_in(&unfinished), home_path(), identity()).unwrap_err();
     let older = unfinished.content(Path::new("/home/HOME")).unwrap();
@@ -267,7 +267,7 @@ fn invariant_r2_home_from_before_it_was_finished_costs_no_log() {
     let error = home(&rolled_back).unwrap_err();
     assert!(matches!(error, HomeError::Damaged { .. }), "{error}");
     assert!(error.to_string().contains("not fully initialized"), "{error}");
-    // Nothing was begun anew over the log.
+    // The log was not reinitialized.
     let whole = disk.content(Path::new("/home/HOME")).unwrap();
     rolled_back.overwrite(Path::new("/home/HOME"), &whole).unwrap();
     assert_eq!(reopen(&rolled_back).unwrap(), content);

@@ -44,7 +44,8 @@ fn damaged_history_summary_is_ignored() {
 
 pub(crate) struct HistoryScenario;
 
-/// The acknowledged content of the files. `None` while a write is in progress.
+/// The acknowledged content of the files. A field is `None` before its first write, and
+/// `is_diverged` also while it is being cleared.
 #[derive(Default)]
 pub(crate) struct Acknowledged {
     summary_version: Option<u8>,

@@ -1,4 +1,5 @@
-//! The ledger: one suite for both, and what sled's files do to it when they rot.
+//! Ledger tests: the conformance suite for both implementations, and recovery from corrupted sled
+//! files.
 
 use std::cell::Cell;
 use std::fs;
@@ -53,7 +54,7 @@ fn ledger_on_sled_is_found_again_with_its_scrub_times() {
     ledger.mark_scrubbed(&first, LogTime::from_millis(77)).unwrap();
     ledger.flush().unwrap();
     drop(ledger);
-    // sled's last thread gives the lock back a moment later.
+    // sled's last background thread releases the lock shortly after the drop.
     let begun = std::time::Instant::now();
     while std::fs::File::open(home.ledger_dir().join("db")).unwrap().try_lock().is_err() {
         assert!(begun.elapsed().as_secs() < 60, "the ledger is still locked");

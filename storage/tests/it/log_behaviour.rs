@@ -1,5 +1,5 @@
-//! The log while nothing is damaged, and when the disk says no: group commit, bounded memory,
-//! callbacks only after the sync, purged segments gone, poison for ever.
+//! Tests of the Raft log in normal operation and under I/O errors: group commit, bounded memory,
+//! callbacks after the sync, deletion of purged segments, and permanent poisoning.
 
 use std::io;
 use std::path::Path;
@@ -40,7 +40,7 @@ fn log_callbacks_come_only_after_the_sync() {
     let mut log = open_log(&dir).unwrap();
     for index in 0..5 {
         wait(log.blocking_append([entry(index, 50)])).unwrap();
-        // Whatever was called back is there after the power went, at this very moment.
+        // The log must have been synced by the time the callback runs.
         let after_cut = disk.clone();
         let pending = after_cut.syncs();
         assert!(pending.last().unwrap().path.to_string_lossy().contains("/home/log/"));
@@ -52,7 +52,7 @@ fn log_callbacks_come_only_after_the_sync() {
 
 #[test]
 fn log_many_appends_share_one_sync() {
-    /// Holds the writer back until told, so that a queue builds up behind it.
+    /// Delays the writer thread until signaled, so that a queue builds up.
     #[derive(Debug)]
     struct Late(
         std::sync::mpsc::SyncSender<()>,
@@ -147,7 +147,7 @@ fn log_whose_beginning_was_purged_gives_a_follower_no_entries_after_a_gap() {
         log.purge(all[9].log_id).await.unwrap();
         assert_eq!(log.limited_get_log_entries(5, 20).await.unwrap(), []);
         assert_eq!(log.limited_get_log_entries(10, 12).await.unwrap(), all[10..12]);
-        // For whoever looks at what is there.
+        // Unlike a read for replication, this returns the entries after the gap.
         assert_eq!(log.entries_left(5, 20).unwrap(), all[10..]);
         log.close().await.unwrap();
     });
@@ -210,7 +210,7 @@ fn log_the_committed_log_id_is_kept_without_a_sync_of_its_own() {
     assert_eq!(wait(log.read_committed()).unwrap(), Some(log_id(1, 1, 1)));
 }
 
-/// As a crash left it between the frame that named a committed entry and the one that held it.
+/// Simulates a crash between the frame that records the commit index and the frame with that entry.
 #[test]
 fn log_that_ends_before_its_committed_entry_opens_with_what_it_has() {
     let disk = SimDisk::new();
@@ -235,7 +235,7 @@ fn log_a_failed_sync_is_reported_and_poisons_the_log_for_ever() {
             log.blocking_append([entry(0, 10)]).await.unwrap();
             disk.fail_path(Operation::SyncFile, ".wal", io::ErrorKind::Other, 1);
             assert!(log.blocking_append([entry(1, 10)]).await.is_err());
-            // The disk is sound again; what the kernel did with the failed pages nobody knows.
+            // The disk works again, but the state of the pages that failed to sync is unknown.
             assert!(log.blocking_append([entry(2, 10)]).await.is_err());
             let refused = log.save_vote(&Vote::new(9, 1)).await.unwrap_err();
             assert!(refused.to_string().contains("restart the node"), "{refused}");
@@ -272,7 +272,7 @@ fn log_without_space_reports_no_space_and_is_poisoned() {
         source: io::ErrorKind::StorageFull.into(),
     };
     assert_eq!(no_space.code(), Code::NoSpace);
-    // After a restart, with space, it goes on where it was acknowledged.
+    // After a restart with free space, the acknowledged entries are still there.
     drop((log, dir));
     disk.crash(Loss::Unsynced);
     assert!(!reopen(&disk).unwrap().entries.is_empty());
@@ -331,7 +331,7 @@ fn log_closed_or_dropped_gives_the_directory_back() {
     let log = real_log(&directory, LogOptions::default());
     assert_eq!(content_of(&log).unwrap().entries.len(), 1);
     drop(log);
-    // Without a close the writer's thread gives the lock back when it has ended.
+    // Without `close`, the writer thread releases the lock when it exits.
     let path = directory.path().join("home");
     let deadline = Instant::now() + Duration::from_secs(120);
     while DataDir::open(Arc::new(RealDisk) as Arc<dyn Disk>, &path, identity()).is_err() {
@@ -340,8 +340,8 @@ fn log_closed_or_dropped_gives_the_directory_back() {
     }
 }
 
-/// What must not stay on the disk: entries are purged, and the file that they shared with the vote goes,
-/// while the vote stays. Also where the power goes right after it.
+/// Purging after a rotation deletes the file that held the entries and the vote, but keeps the
+/// vote, even if the power is cut right afterward.
 #[test]
 fn log_begun_in_a_new_file_leaves_nothing_of_what_is_purged() {
     let disk = SimDisk::new();
@@ -356,7 +356,7 @@ fn log_begun_in_a_new_file_leaves_nothing_of_what_is_purged() {
         all.into_iter().filter(|bytes| bytes.windows(50).any(|w| w == [1_u8; 50])).count()
     };
     assert_eq!(holds(&disk), 1);
-    // Purged alone they stay in the file that is written.
+    // A purge alone leaves the entries in the active file.
     wait(log.purge(log_id(1, 1, 1))).unwrap();
     assert_eq!(holds(&disk), 1);
     let file = wait(log.begin_file()).unwrap();

@@ -1,5 +1,5 @@
-//! The storage package from outside: openraft's own suite, the crash suites over the simulated
-//! disk, damage at every byte, and the measurement behind decision 0001.
+//! Integration tests of the storage crate: openraft's storage suite, crash tests on the simulated
+//! disk, corruption at every byte, and the measurements behind decision 0001.
 
 mod bucket;
 mod crash;

@@ -1,5 +1,5 @@
-//! openraft's own storage suite over this log, with a small state machine of the test's own (the
-//! coordinator runs it again with the real one).
+//! Runs openraft's storage suite against this log with a minimal state machine. The coordinator
+//! runs it again with the real one.
 
 use std::io;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use storage::raft_types::{
 use storage::snapshots::{SnapshotStore, StoredSnapshot};
 use storage::spawn::Driver;
 
-/// Remembers what was applied last, and nothing else.
+/// A state machine that tracks only the last applied log ID and the membership.
 struct Machine {
     last: Option<LogId>,
     membership: StoredMembership,
@@ -92,7 +92,7 @@ impl RaftStateMachine<TypeConfig> for Machine {
     }
 }
 
-/// What one run of the suite is built on.
+/// The configuration for one run of the suite.
 struct On {
     is_real: bool,
     driver: Driver,
@@ -130,7 +130,7 @@ fn log_passes_openrafts_suite_on_the_real_disk_with_a_writer_thread() {
 
 #[test]
 fn log_passes_openrafts_suite_on_the_simulated_disk_without_cache() {
-    // Segments of a few entries and no cache: every read comes from disk, across segments.
+    // With tiny segments and no cache, every read goes to disk and ranges span segments.
     let options = LogOptions { segment_bytes: 512, cache_bytes: 0, ..LogOptions::default() };
     run(On { is_real: false, driver: Driver::Inline, options });
 }

@@ -1,6 +1,7 @@
-//! The measurement behind `docs/decisions/0001-sled-is-the-ledger-not-the-log.md`, kept running:
-//! sled 0.34 reopens a damaged file as an older state without a word, and its flush is no fsync.
-//! Should a later sled behave otherwise, these tests fail, and the decision can be looked at anew.
+//! The measurements behind `docs/decisions/0001-sled-is-the-ledger-not-the-log.md`: sled 0.34
+//! silently reopens a damaged file at an older state, and its flush does not fsync.
+//!
+//! If a later sled behaves differently, these tests fail and the decision can be revisited.
 
 use std::fs;
 use std::path::Path;
@@ -8,7 +9,7 @@ use std::process::Command;
 
 const BATCHES: u32 = 2_000;
 
-/// So many small batches, each flushed: what a log would do.
+/// Writes many small batches and flushes each one, as a log would.
 fn write(path: &Path) {
     let db = sled::Config::new().path(path).flush_every_ms(None).open().unwrap();
     for n in 0..BATCHES {
@@ -17,7 +18,7 @@ fn write(path: &Path) {
         db.apply_batch(batch).unwrap();
         db.flush().unwrap();
     }
-    // What is on disk now, before sled tidies up on drop, is what a crash would leave.
+    // Copy the files before sled cleans up on drop, to capture the state that a crash would leave.
     let copy = path.with_extension("copy");
     fs::create_dir(&copy).unwrap();
     for file in ["conf", "db"] {
@@ -42,7 +43,7 @@ fn sled_reopens_a_damaged_tail_as_a_silent_rollback() {
     write(&directory.path().join("original"));
     let copy = directory.path().join("original.copy");
     let whole = fs::read(copy.join("db")).unwrap();
-    // The file is preallocated by segments; the last byte that is not zero ends what was written.
+    // The file is preallocated in segments, so the last nonzero byte marks the end of the data.
     let used = whole.iter().rposition(|b| *b != 0).unwrap() + 1;
 
     let reopened = |name: &str, content: &[u8]| {
@@ -61,16 +62,16 @@ fn sled_reopens_a_damaged_tail_as_a_silent_rollback() {
     for (name, content) in
         [("cut", &whole[..used - 512]), ("zeroed", &zeroed[..]), ("overwritten", &overwritten[..])]
     {
-        // `rows` unwraps: there was no error at open, nor while reading.
+        // `rows` unwraps, so neither opening nor reading returned an error.
         let left = reopened(name, content);
         assert!(left < BATCHES, "{name}: all {left} rows are there, sled has learned to tell");
     }
 }
 
-/// Runs under strace, started by the test below.
+/// The child process that the test below runs under strace.
 #[test]
 fn sled_flushes_fifty_times() {
-    // Only as the traced child: by itself it has nothing to show.
+    // Does nothing unless it runs as the traced child.
     let Some(path) = std::env::var_os("SLED_TRACED_DIRECTORY") else { return };
     let db = sled::Config::new().path(path).flush_every_ms(None).open().unwrap();
     eprintln!("FLUSHES BEGIN");
@@ -92,7 +93,7 @@ fn sled_flush_does_not_fsync() {
         .args(["--exact", "sled_is_no_log::sled_flushes_fifty_times", "--nocapture"])
         .env("SLED_TRACED_DIRECTORY", directory.path().join("db"))
         .output();
-    // Without strace, or where it may not trace, the rollback test above stands alone.
+    // If strace is missing or not permitted, only the rollback test above applies.
     let Ok(output) = traced else { return };
     if !output.status.success() {
         return;

@@ -1,5 +1,5 @@
-//! Snapshot files beside the crash suite: damage at every byte, which fallbacks are allowed,
-//! transfer between nodes.
+//! Snapshot file tests: corruption at every byte, fallback to an older snapshot, and transfer
+//! between nodes.
 
 use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ fn bounds(purged: u64, last: u64) -> LogBounds {
     LogBounds { purged: Some(log_id(1, 1, purged)), last: Some(log_id(1, 1, last)) }
 }
 
-/// A disk with snapshots of these indexes, the newest last.
+/// Returns a disk with snapshots at these indexes, the newest last.
 fn with_snapshots(indexes: &[u64]) -> SimDisk {
     let disk = SimDisk::new();
     let store = SnapshotStore::open(&home(&disk).unwrap(), purged(None)).unwrap().0;
@@ -95,11 +95,11 @@ fn snapshots_a_damaged_newest_one_refuses_when_the_log_begins_after_the_one_befo
     let newest = files(&disk).pop().unwrap();
     disk.flip_bit(&newest, 100, 0).unwrap();
     for log in [
-        // Purged past the older one.
+        // The log is purged past the older snapshot.
         bounds(20, 30),
         bounds(11, 30),
-        // Not purged, but the snapshot was received and covers more than the log has: falling
-        // back would forget what this node has acknowledged.
+        // The log reaches back far enough, but the damaged snapshot came from the leader and covers
+        // more than the log. Falling back would lose acknowledged entries.
         bounds(5, 19),
     ] {
         for attempt in ["first", "second"] {

@@ -1,4 +1,4 @@
-//! What the tests of this binary share: identities, log options, and a log's content as a value.
+//! Shared test fixtures: identities, log options, and a model of a log's content.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -14,11 +14,11 @@ use storage::raft_log::RaftLogStore;
 use storage::raft_types::{Command, Entry, EntryPayload, LogId, Vote, log_id};
 use storage::spawn::Driver;
 
-/// The data directory in every test.
+/// The data directory path used by the tests.
 pub(crate) const HOME: &str = "/home";
 
-/// A few entries fill a segment, so that a short story crosses several; nothing is cached, so
-/// that reads prove what is on disk.
+/// Tiny segments, so that a short scenario spans several, and no cache, so that reads come from
+/// disk.
 pub(crate) const SMALL: LogOptions = LogOptions {
     segment_bytes: 600,
     cache_bytes: 0,
@@ -39,17 +39,17 @@ pub(crate) fn home(disk: &SimDisk) -> Result<DataDir, HomeError> {
     DataDir::open_or_create(Arc::new(disk.clone()), home_path(), identity())
 }
 
-/// Opens the log inline: no thread, the same operations on every run.
+/// Opens the log with the inline driver, so that disk operations are deterministic.
 pub(crate) fn open_log(home: &DataDir) -> Result<RaftLogStore, LogError> {
     RaftLogStore::open(home, SMALL, Driver::Inline)
 }
 
-/// Runs a future to its end.
+/// Runs a future to completion.
 pub(crate) fn wait<F: Future>(future: F) -> F::Output {
     tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap().block_on(future)
 }
 
-/// What a log holds.
+/// The content of a log as a comparable value.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Content {
     pub(crate) vote: Option<Vote>,
@@ -57,7 +57,7 @@ pub(crate) struct Content {
     pub(crate) entries: Vec<(LogId, Vec<u8>)>,
 }
 
-/// Reads a log whole.
+/// Reads an entire log.
 pub(crate) fn content_of(log: &RaftLogStore) -> std::io::Result<Content> {
     let mut log = log.clone();
     wait(async move {
@@ -73,61 +73,61 @@ pub(crate) fn content_of(log: &RaftLogStore) -> std::io::Result<Content> {
     })
 }
 
-/// Opens a data directory and its log, and reads it whole.
+/// Opens a data directory and reads its entire log.
 pub(crate) fn reopen(disk: &SimDisk) -> Result<Content, String> {
     let home = home(disk).map_err(|e| format!("home: {e}"))?;
     let log = open_log(&home).map_err(|e| format!("log: {e}"))?;
     content_of(&log).map_err(|e| format!("read: {e}"))
 }
 
-/// The files of the log, oldest segment first, without the marker.
+/// Returns the segment files, oldest first.
 pub(crate) fn segments(disk: &SimDisk) -> Vec<PathBuf> {
     let mut files = disk.files();
     files.retain(|path| path.extension().is_some_and(|e| e == "wal"));
     files
 }
 
-/// One thing done to a log.
+/// One operation on a log.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Step {
     Vote(u64),
-    /// So many entries of that term, of that many bytes each.
+    /// Appends entries: term, count, and bytes per entry.
     Append(u64, u64, usize),
-    /// A vote for itself and so many entries of that term, as a whole or not at all.
+    /// Atomically writes a vote for this node and entries: term and count.
     Whole(u64, u64),
-    /// Entries from this index on.
+    /// Truncates the entries from this index on.
     TruncateFrom(u64),
-    /// Entries up to this index, if it is there.
+    /// Purges the entries up to this index, if it exists.
     PurgeTo(u64),
-    /// Brings the marker up to date.
+    /// Updates the marker.
     Settle,
-    /// Stops and starts again.
+    /// Closes and reopens the log.
     Reopen,
-    /// An append that was written when the process was killed before its sync.
+    /// Writes an append, and kills the process before the sync.
     KillBeforeSync(u64),
-    /// Likewise while segments are changed, before the sync of the directory.
+    /// Like `KillBeforeSync`, but before the directory sync of a segment rotation.
     KillBeforeDirSync(u64),
-    /// A sync that fails, so that the kernel forgets what it was to write; then the process stops.
+    /// Fails a sync, so that the kernel drops the pending writes, and then stops the process.
     FailSync(Failing),
 }
 
-/// Which sync fails, during what.
+/// The sync that fails, and the operation during which it fails.
 #[derive(Debug, Clone, Copy)]
 pub(crate) enum Failing {
-    /// Of the segment, during an append.
+    /// The segment sync of an append.
     Append(u64),
-    /// Of the directory, during an append that changes segments.
+    /// The directory sync of an append that rotates the segment.
     Directory(u64),
-    /// Of the segment, during a vote.
+    /// The segment sync of a vote.
     Vote(u64),
-    /// Of the marker, during a vote.
+    /// The marker sync of a vote.
     VoteMarker(u64),
-    /// Of the marker, during a purge up to this index that frees segments.
+    /// The marker sync of a purge up to this index that frees segments.
     PurgeMarker(u64),
 }
 
 impl Failing {
-    /// What is done while it fails.
+    /// Returns the step during which the sync fails.
     const fn step(self) -> Step {
         match self {
             Self::Append(term) | Self::Directory(term) => Step::Append(term, 1, 20),
@@ -136,7 +136,7 @@ impl Failing {
         }
     }
 
-    /// What fails, on which path.
+    /// Returns the disk operation and path to fail.
     pub(crate) const fn fault(self) -> (Operation, &'static str) {
         match self {
             Self::Append(_) | Self::Vote(_) => (Operation::SyncFile, ".wal"),
@@ -147,7 +147,7 @@ impl Failing {
 }
 
 impl Step {
-    /// The content after the step.
+    /// Returns the expected content after the step.
     pub(crate) fn after(self, before: &Content) -> Content {
         let mut after = before.clone();
         match self {
@@ -178,7 +178,7 @@ impl Step {
         after
     }
 
-    /// Does the step; `before` is what the log holds.
+    /// Performs the step on a log whose current content is `before`.
     pub(crate) fn perform(self, log: &mut RaftLogStore, before: &Content) -> Result<(), String> {
         let done = if let Self::FailSync(failing) = self { failing.step() } else { self };
         wait(async {
@@ -232,7 +232,7 @@ pub(crate) async fn append(
     log.blocking_append(entries).await.map_err(std::io::Error::other)
 }
 
-/// The disk as the product takes it.
+/// Returns the simulated disk as a trait object.
 pub(crate) fn handed_in(disk: &SimDisk) -> Arc<dyn Disk> {
     Arc::new(disk.clone())
 }

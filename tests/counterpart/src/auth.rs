@@ -1,4 +1,4 @@
-//! Logins, sessions, API keys and what each role may do.
+//! Logins, sessions, API keys and role permissions.
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
@@ -8,12 +8,12 @@ use crate::seal::{hash, matches, random};
 use crate::store::Store;
 use crate::wire::{Answer, Reply, Request, error, ok, refuse, reply, require};
 
-/// Who sent a request.
+/// The authenticated sender of a request.
 #[derive(Clone)]
 pub(crate) struct Caller {
     pub(crate) name: String,
     pub(crate) role: String,
-    /// Whether it came with the temporary token of an import, which may only poll.
+    /// Whether the caller used an import's temporary token, which only allows polling.
     pub(crate) temporary: bool,
 }
 
@@ -32,7 +32,7 @@ impl Caller {
     }
 }
 
-/// The permissions of a role, be it built in or stored.
+/// Returns the permissions of a built-in or custom role.
 pub(crate) fn permissions(kv: &Kv, role: &str) -> Value {
     let one = |id: &str, read: bool, write: bool| json!({"id": id, "read": read, "write": write});
     let admin = match role {
@@ -48,7 +48,7 @@ pub(crate) fn permissions(kv: &Kv, role: &str) -> Value {
     areas.chain(logs).chain(admin.then(|| one("ci_scan", false, true))).collect()
 }
 
-/// A token with the three parts of a JWT, and nothing in them.
+/// Returns a random token with the three-part shape of a JWT.
 pub(crate) fn token() -> String {
     [(); 3].map(|()| hex::encode(random::<16>())).join(".")
 }
@@ -64,7 +64,7 @@ pub(crate) fn end_session(store: &mut Store, token: &str) {
     }
 }
 
-/// The owner of the token or API key in a request.
+/// Authenticates a request by its token or API key.
 pub(crate) fn identify(store: &mut Store, request: &Request) -> Result<Caller, Reply> {
     let token = request.header("x-auth-token");
     if let Some(caller) = store.unused_tokens.remove(token) {
@@ -82,7 +82,7 @@ pub(crate) fn identify(store: &mut Store, request: &Request) -> Result<Caller, R
     caller.ok_or_else(|| refuse(401, 3, ""))
 }
 
-/// `POST /v1/auth`.
+/// Handles `POST /v1/auth`.
 pub(crate) fn login(store: &mut Store, given: &Value) -> Answer {
     let (name, password) = (text(&given["username"]), text(&given["password"]));
     let key = format!("user/{name}");

@@ -1,4 +1,4 @@
-//! A running controller, and the handles that a test has on it.
+//! A running fake NeuVector controller and the methods with which tests control it.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -13,7 +13,7 @@ use crate::store::Store;
 use crate::wire::reply;
 use crate::{file, import, routes, seal};
 
-/// A stand-in for one NeuVector controller. Dropping it closes its ports.
+/// A fake NeuVector controller. Dropping it closes its ports.
 pub struct Controller {
     store: Arc<Mutex<Store>>,
     identity: Identity,
@@ -24,9 +24,8 @@ impl Controller {
     /// Starts a controller. Its ports are open on return.
     ///
     /// # Panics
-    ///
-    /// If the address is not of the loopback or is in use, or if identity, keys or export are
-    /// unusable.
+    /// Panics if the address is not a free loopback address, or if the identity, keys or export are
+    /// invalid.
     pub async fn start(start: Start) -> Self {
         assert!(start.ip.is_loopback(), "a counterpart listens on the loopback only");
         let identity = start.identity.clone();
@@ -36,13 +35,14 @@ impl Controller {
         controller
     }
 
-    /// Stops it. Listeners and connections are closed on return.
+    /// Stops the controller. Listeners and connections are closed on return.
     pub async fn stop(self) {
         self.ports().close().await;
     }
 
-    /// A rolling restart: the pairs survive, sessions and events do not. The webhook ports stay
-    /// down if the Secret no longer has the key that was current at the first start.
+    /// Simulates a rolling restart. Key-value pairs survive, but sessions and events do not. The
+    /// webhook ports stay closed if the Secret no longer has the key that was current at the first
+    /// start.
     pub async fn restart(&self) {
         self.ports().close().await;
         *self.ports.lock().expect("the ports") = Ports::default();
@@ -55,7 +55,8 @@ impl Controller {
         self.listen().await;
     }
 
-    /// The Secret has changed. Without a usable current key it seals with the old one.
+    /// Updates the store Secret. If it has no usable current key, the old key is still used for
+    /// encryption.
     pub fn set_keys(&self, keys: Keys) {
         let mut store = self.store();
         if seal::usable(&keys) {
@@ -64,7 +65,7 @@ impl Controller {
         store.secret = keys;
     }
 
-    /// All full keys with their value lines. Keys that an export shows as blank are not here.
+    /// Returns all full keys with their value lines, except keys that an export shows as blank.
     pub fn pairs(&self) -> BTreeMap<String, String> {
         self.store().kv.0.clone()
     }
@@ -79,12 +80,12 @@ impl Controller {
         self.store().kv.0.remove(key);
     }
 
-    /// A text as a field sealed with the current key.
+    /// Encrypts `text` as a field value with the current key.
     pub fn seal(&self, text: &str) -> String {
         self.store().sealer.seal(text)
     }
 
-    /// Stores an API key that lasts a year, and returns it as `name:secret`.
+    /// Stores an API key that is valid for a year, and returns it as `name:secret`.
     pub fn add_api_key(&self, name: &str, role: &str) -> String {
         let key = json!({"apikey_name": name, "role": role, "expiration_type": "oneyear"});
         let secret = auth::create_key(&mut self.store().kv, &key, "admin").ok();
@@ -96,7 +97,7 @@ impl Controller {
         file::write_volume(&self.store(), dir).expect("the volume can be written");
     }
 
-    /// Logs `admin` in without touching the pairs, and returns the token.
+    /// Logs in as `admin` without changing the key-value store, and returns the token.
     pub fn add_session(&self) -> String {
         let (mut store, token) = (self.store(), auth::token());
         let role = if store.kv.fed_role() == "master" { "fedAdmin" } else { "admin" };
@@ -104,32 +105,33 @@ impl Controller {
         token
     }
 
-    /// Whether this token is still logged in.
+    /// Returns whether the token has an active session.
     pub fn has_session(&self, token: &str) -> bool {
         self.store().sessions.contains_key(token)
     }
 
-    /// How many sessions there are.
+    /// Returns the number of active sessions.
     pub fn sessions(&self) -> usize {
         self.store().sessions.len()
     }
 
-    /// All requests to the REST port in their order, each as `METHOD /path?query`.
+    /// Returns all requests to the REST port in order, each as `METHOD /path?query`.
     pub fn requests(&self) -> Vec<String> {
         self.store().requests.clone()
     }
 
-    /// For each import of a configuration that was answered with 206, the sections of its header.
+    /// Returns the header sections of each configuration import that was accepted with 206.
     pub fn imports(&self) -> Vec<Vec<String>> {
         self.store().imports.clone()
     }
 
-    /// Ends the running import now. Otherwise it ends with its first poll, or after three seconds.
+    /// Completes the running import immediately. Otherwise it completes on its first poll or after
+    /// three seconds.
     pub fn finish_import(&self) {
         import::finish(&mut self.store());
     }
 
-    /// Makes something go wrong. The faults of an import can be combined.
+    /// Injects a fault. Import faults can be combined.
     pub fn fault(&self, fault: Fault) {
         let mut store = self.store();
         match fault {

@@ -1,4 +1,4 @@
-//! Invented states in NeuVector's format: a new installation, and a small one that is in use.
+//! Sample NeuVector states: a fresh installation, and a small one that is in use.
 
 use std::collections::BTreeSet;
 
@@ -12,12 +12,13 @@ use crate::{file, rules, writes};
 
 /// The password of `admin` in [`State::Example`](crate::State::Example).
 pub const EXAMPLE_PASSWORD: &str = "Quay-Lantern-47";
-/// What `bind_password` of the server `ldap1` opens to in that state.
+/// The decrypted `bind_password` of the example's `ldap1` server.
 pub const EXAMPLE_BIND_PASSWORD: &str = "quay-bind-tide-table";
-/// What `password` of the registry `quay-hub` opens to in that state.
+/// The decrypted `password` of the example's `quay-hub` registry.
 pub const EXAMPLE_REGISTRY_PASSWORD: &str = "quay-pull-mooring-line";
 
-/// Gives each endpoint without a key what a new installation has, and makes sure of an `admin`.
+/// Fills each empty endpoint with the defaults of a fresh installation, and creates `admin` if it
+/// is missing.
 pub(crate) fn install(store: &mut Store, bootstrap_password: &str) {
     let kv = &mut store.kv;
     let present: BTreeSet<_> = kv.0.keys().map(|key| file::endpoint(key).to_owned()).collect();
@@ -90,7 +91,7 @@ fn defaults() -> Kv {
     kv
 }
 
-/// Makes the example, by the code that serves REST writes.
+/// Builds the example state through the REST write handlers.
 pub(crate) fn populate(store: &mut Store) {
     install(store, EXAMPLE_PASSWORD);
     let used = json!({"reset_password_in_next_login": false, "use_bootstrap_password": false,

@@ -12,7 +12,7 @@ use crate::wire::{Answer, Reply, Request, refuse};
 
 const KV_VERSION: &str = "94444768";
 
-/// The endpoints in the order of an export, in runs of one section.
+/// The endpoints in export order, grouped into consecutive runs of one section.
 const ORDER: [(&str, &str); 8] = [
     ("policy", "federation"),
     ("user", "user_role pwd_profile user apikey"),
@@ -24,7 +24,7 @@ const ORDER: [(&str, &str); 8] = [
     ("config", "script compliance vulnerability domain cloud"),
 ];
 
-/// Each endpoint after its section. Only old versions know `license`.
+/// Returns the `(section, endpoint)` pairs. Only legacy versions have `license`.
 pub(crate) fn endpoints(legacy: bool) -> impl Iterator<Item = (&'static str, &'static str)> {
     ORDER
         .into_iter()
@@ -32,12 +32,12 @@ pub(crate) fn endpoints(legacy: bool) -> impl Iterator<Item = (&'static str, &'s
         .filter(move |(_, name)| legacy || *name != "license")
 }
 
-/// The endpoint of a full key.
+/// Returns the endpoint of a full key.
 pub(crate) fn endpoint(key: &str) -> &str {
     key.split('/').nth(2).unwrap_or_default()
 }
 
-/// The pairs of lines in a text. A last line without a line feed does not count.
+/// Parses alternating key and value lines. A last line without a line feed is ignored.
 pub(crate) fn pairs(text: &str) -> Vec<(String, String)> {
     let mut lines = text.split_inclusive('\n').filter_map(|line| line.strip_suffix('\n'));
     let mut pairs = Vec::new();
@@ -59,7 +59,7 @@ pub(crate) fn gunzip(bytes: &[u8]) -> Option<String> {
     flate2::read::MultiGzDecoder::new(bytes).read_to_string(&mut text).ok().map(|_| text)
 }
 
-/// The lines of one endpoint. Only the primary of a federation gives out what is federated.
+/// Returns the export lines of one endpoint. Only a federation's primary exports federated keys.
 fn lines(kv: &Kv, name: &str) -> String {
     let primary = kv.fed_role() == "master";
     let shown = |key: &str| {
@@ -72,7 +72,7 @@ fn lines(kv: &Kv, name: &str) -> String {
     pairs.map(|(key, value)| format!("{key}\n{value}\n")).collect()
 }
 
-/// `GET /v1/file/config`.
+/// Handles `GET /v1/file/config`.
 pub(crate) fn export(store: &mut Store, request: &Request) -> Answer {
     if store.task.as_ref().is_some_and(|task| task.running()) {
         return Err(refuse(409, 17, "Another import is ongoing"));
@@ -126,7 +126,7 @@ pub(crate) fn write_volume(store: &Store, dir: &Path) -> std::io::Result<()> {
     std::fs::write(dir.join("version.backup"), line)
 }
 
-/// Takes in the files of a volume, as a controller does at its start.
+/// Loads the files of a volume, as a controller does at startup.
 pub(crate) fn read_volume(store: &mut Store, dir: &Path) {
     for (_, name) in endpoints(store.sealer.legacy) {
         let file = std::fs::read_to_string(dir.join(format!("{name}.backup"))).unwrap_or_default();
@@ -136,7 +136,7 @@ pub(crate) fn read_volume(store: &mut Store, dir: &Path) {
     }
 }
 
-/// The names in the `sections` of a header.
+/// Returns the section names in a header.
 pub(crate) fn sections(header: &serde_json::Value) -> Vec<String> {
     crate::kv::items(&header["sections"]).iter().map(|name| text(name).to_owned()).collect()
 }

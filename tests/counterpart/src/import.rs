@@ -1,4 +1,5 @@
-//! Imports: accepted at once, carried out during the first poll, reported by the next.
+//! Configuration imports. An import is accepted immediately, runs during the first poll, and is
+//! reported by the next poll.
 
 use std::time::{Duration, Instant};
 
@@ -10,13 +11,13 @@ use crate::store::Store;
 use crate::wire::{Answer, Reply, Request, error, refuse, reply};
 use crate::{file, seal};
 
-/// How long a poll of a running import is held.
+/// Delay of the response to a poll of a running import.
 const HOLD: Duration = Duration::from_millis(50);
-/// After how long an import that nobody polls ends all the same.
+/// Time after which an import completes without being polled.
 const UNATTENDED: Duration = Duration::from_secs(3);
 const ONGOING: &str = "Another import is ongoing";
 
-/// What goes wrong in one import.
+/// The faults injected into one import.
 #[derive(Default)]
 pub(crate) struct Mishaps {
     pub(crate) fails_after: Option<usize>,
@@ -24,22 +25,21 @@ pub(crate) struct Mishaps {
     pub(crate) silent_polls: u32,
 }
 
-/// What an import has yet to do.
+/// The pending work of an import.
 pub(crate) enum Work {
     Config { header: Value, pairs: Vec<(String, String)> },
     Yaml(fn(&mut Kv, &Value) -> Result<(), Reply>, Value),
     Refused(&'static str),
 }
 
-/// One import.
 pub(crate) struct Task {
     work: Option<Work>,
     mishaps: Mishaps,
     caller: Caller,
-    /// The temporary token, which an import of YAML never gives out.
+    /// The temporary token. A YAML import never returns it.
     token: String,
     touched: Instant,
-    /// What a poll is told.
+    /// The status returned to polls.
     data: Value,
 }
 
@@ -55,7 +55,7 @@ impl Task {
     }
 }
 
-/// Reads the file of `POST /v1/file/config` and decides whether this cluster may take it.
+/// Parses the file in `POST /v1/file/config` and checks that this cluster may import it.
 pub(crate) fn read(store: &mut Store, request: &Request) -> Result<Work, Reply> {
     let gunzip = |bytes| file::gunzip(bytes).ok_or_else(Reply::default);
     let text = match request.header("content-type") {
@@ -63,7 +63,8 @@ pub(crate) fn read(store: &mut Store, request: &Request) -> Result<Work, Reply> 
         form if form.starts_with("multipart/") => {
             request.upload.as_deref().map_or(Ok(String::new()), gunzip)?
         }
-        // A plain body loses its blank lines, and thereby the pairing of those after them.
+        // Blank lines are dropped from a plain body, which misaligns the key-value pairs after
+        // them.
         _ => gunzip(&request.body)?.split_inclusive('\n').filter(|line| *line != "\n").collect(),
     };
     let (header, lines) = text.split_once('\n').unwrap_or_default();
@@ -111,7 +112,7 @@ pub(crate) fn start(
     Ok(reply(206, &first))
 }
 
-/// Answers a request with `X-Transaction-ID`.
+/// Handles a request with `X-Transaction-ID`.
 pub(crate) fn poll(store: &mut Store, request: &Request, caller: &Caller) -> Answer {
     let idle = "Import is not running now";
     let task = store.task.as_mut().ok_or_else(|| refuse(410, 6, idle))?;
@@ -134,7 +135,7 @@ pub(crate) fn poll(store: &mut Store, request: &Request, caller: &Caller) -> Ans
     Ok(reply(200, &body))
 }
 
-/// Ends an import that has been left alone for long enough.
+/// Completes an import that has not been polled for long enough.
 pub(crate) fn catch_up(store: &mut Store) {
     let due = |task: &Task| task.mishaps.silent_polls == 0 && task.touched.elapsed() > UNATTENDED;
     if store.task.as_ref().is_some_and(due) {
@@ -142,7 +143,7 @@ pub(crate) fn catch_up(store: &mut Store) {
     }
 }
 
-/// Carries out the running import, if there is one.
+/// Runs the pending import, if any.
 pub(crate) fn finish(store: &mut Store) {
     let Some(mut task) = store.task.take_if(|task| task.running()) else { return };
     let logs_out = matches!(task.work, Some(Work::Config { .. }));
@@ -188,7 +189,7 @@ fn apply(
             _ if task.mishaps.skips.iter().any(|skipped| skipped == endpoint) => {}
             "federation/membership" if !promoted => {}
             managed if managed.starts_with("federation/clusters/") => {}
-            // The revisions in the file never count: the cluster's own go up by one.
+            // The revisions in the file are ignored. The cluster increments its own instead.
             revisions @ "federation/rules_revision" => {
                 let none = json!({"revisions": null, "last_update_time": NEVER});
                 let mut own = fill(none, &store.kv.get(revisions), &[]);
@@ -208,7 +209,8 @@ fn apply(
     task.mishaps.fails_after.map_or(Ok(()), |_| Err("the store could not be written"))
 }
 
-/// Empties sections. The federation stays, as do groups that no user made, with their profiles.
+/// Clears the given sections, except for the federation, and for groups that no user created and
+/// their profiles.
 fn purge(kv: &mut Kv, sections: &[Value]) {
     let endpoints: Vec<_> = file::endpoints(true)
         .filter(|(section, _)| sections.iter().any(|named| named == section || named == "all"))

@@ -1,25 +1,25 @@
-//! The key-value store: lines of JSON, and the lists that put rules in order.
+//! The key-value store of JSON lines, including the lists that order rules.
 
 use std::collections::BTreeMap;
 
 use jiff::Timestamp;
 use serde_json::{Value, json};
 
-/// What all keys begin with. The methods of [`Kv`] take keys without it.
+/// The prefix of all keys. The methods of [`Kv`] take keys without it.
 pub(crate) const ROOT: &str = "object/config/";
-/// A time that was never set.
+/// The value of an unset timestamp.
 pub(crate) const NEVER: &str = "0001-01-01T00:00:00Z";
 
-/// Full keys with their value lines.
+/// Maps full keys to their value lines.
 #[derive(Default)]
 pub(crate) struct Kv(pub(crate) BTreeMap<String, String>);
 
-/// Where one kind of rule is kept.
+/// The storage keys for one kind of rule.
 #[derive(Clone, Copy)]
 pub(crate) struct Rules {
-    /// The key of a rule, without its id.
+    /// The key of a rule, without its ID.
     prefix: &'static str,
-    /// The key of the list of the rules that are in force.
+    /// The key of the ordered list of active rules.
     order: &'static str,
 }
 
@@ -43,7 +43,7 @@ impl Rules {
 }
 
 impl Kv {
-    /// The value of a key, or null.
+    /// Returns the value of a key, or null.
     pub(crate) fn get(&self, key: &str) -> Value {
         let line = self.0.get(&format!("{ROOT}{key}"));
         line.and_then(|line| serde_json::from_str(line).ok()).unwrap_or_default()
@@ -53,7 +53,7 @@ impl Kv {
         self.0.insert(format!("{ROOT}{key}"), value.to_string());
     }
 
-    /// Changes some fields of a value and leaves the other bytes of its line alone.
+    /// Updates some fields of a value, preserving the other bytes of its line.
     pub(crate) fn amend(&mut self, key: &str, fields: &Value) {
         let old = self.get(key);
         let Some(line) = self.0.get_mut(&format!("{ROOT}{key}")) else { return };
@@ -63,7 +63,7 @@ impl Kv {
         }
     }
 
-    /// The names and values directly below a prefix that ends in a slash.
+    /// Returns the names and values directly under `prefix`, which must end in a slash.
     pub(crate) fn below(&self, prefix: &str) -> impl Iterator<Item = (&str, Value)> + use<'_> {
         let prefix = format!("{ROOT}{prefix}");
         let pairs = self.0.range(prefix.clone()..);
@@ -73,7 +73,7 @@ impl Kv {
             .filter_map(|(name, line)| Some((name, serde_json::from_str(line).ok()?)))
     }
 
-    /// The role in a federation: empty, `master` or `joint`.
+    /// Returns the federation role: empty, `master` or `joint`.
     pub(crate) fn fed_role(&self) -> String {
         text(&self.get("federation/membership")["fed_role"]).to_owned()
     }
@@ -86,20 +86,20 @@ impl Kv {
         self.set(rules.order, &heads.into());
     }
 
-    /// The rules that are in force, in their order.
+    /// Returns the active rules in order.
     pub(crate) fn rules(&self, rules: Rules) -> Vec<Value> {
         let heads = self.heads(rules).into_iter();
         heads.map(|head| self.get(&rules.key(&head["id"]))).filter(Value::is_object).collect()
     }
 
-    /// One more than the highest id of a rule that a user made, and at least `first`.
+    /// Returns the highest user-created rule ID plus one, and at least `first`.
     pub(crate) fn next_id(&self, lists: &[Rules], first: u64) -> u64 {
         let heads = lists.iter().flat_map(|rules| self.heads(*rules));
         let ids = heads.filter_map(|head| head["id"].as_u64()).filter(|id| *id < 10_000);
         ids.map(|id| id + 1).fold(first, u64::max)
     }
 
-    /// Stores a rule and puts it in force at a place, or last.
+    /// Stores a rule and activates it at position `place`, or at the end.
     pub(crate) fn insert(&mut self, rules: Rules, place: Option<usize>, rule: &Value) {
         let mut heads = self.heads(rules);
         let head = json!({"id": rule["id"], "priority": 0, "learned": false, "cfg_type": 2});
@@ -130,13 +130,13 @@ pub(crate) fn now() -> String {
     Timestamp::now().to_string()
 }
 
-/// A stored time in seconds; 0 for one that was never set.
+/// Converts a stored time to Unix seconds. An unset time is 0.
 pub(crate) fn seconds(time: &Value) -> i64 {
     text(time).parse().map_or(0, |time: Timestamp| time.as_second().max(0))
 }
 
-/// Gives each field of `shape` the value that `from` has for it, if that is of the same type.
-/// `twins` are the fields that have one name in the store and another in REST.
+/// Copies each field of `shape` from `from`, if the types match. `twins` lists the fields whose
+/// names differ between the store and the REST API.
 pub(crate) fn fill(mut shape: Value, from: &Value, twins: &[[&str; 2]]) -> Value {
     for (name, field) in shape.as_object_mut().into_iter().flatten() {
         let twin = twins.iter().find(|twin| twin.contains(&name.as_str()));

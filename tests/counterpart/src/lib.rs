@@ -1,10 +1,10 @@
-//! A small stand-in for a NeuVector controller, for tests.
+//! A small fake NeuVector controller for tests.
 //!
-//! It keeps the lines of an export in a map, serves them over HTTPS on a loopback address, takes
-//! imports, and has the [`Fault`]s that a restore must survive. It shares no code with the agent,
-//! so that a misreading of the format in one does not hide in the other.
+//! It keeps the lines of an export in a map, serves them over HTTPS on a loopback address, accepts
+//! imports, and can inject the [`Fault`]s that a restore must survive. It shares no code with the
+//! agent, so a misreading of the format in one cannot hide the same mistake in the other.
 //!
-//! It knows nothing of Kubernetes, of several replicas, of idle sessions or of blocked logins.
+//! It does not model Kubernetes, multiple replicas, idle session timeouts or login blocking.
 
 mod auth;
 mod controller;

@@ -1,4 +1,4 @@
-//! The ports of a controller: TLS and HTTP/1.1.
+//! TLS and HTTP/1.1 listeners of the fake controller.
 
 use std::convert::Infallible;
 use std::io;
@@ -21,10 +21,10 @@ use tokio_util::task::TaskTracker;
 use crate::start::Identity;
 use crate::wire::{Reply, Request};
 
-/// Answers the requests to one port. It may block.
+/// Handles the requests to one port. It may block.
 pub(crate) type Handler = Arc<dyn Fn(&Request) -> Reply + Send + Sync>;
 
-/// Listeners and their connections, which all end together.
+/// A set of listeners and their connections, which are shut down together.
 #[derive(Clone, Default)]
 pub(crate) struct Ports {
     pub(crate) ending: CancellationToken,
@@ -32,7 +32,7 @@ pub(crate) struct Ports {
 }
 
 impl Ports {
-    /// Listens on a port, with TLS if there is an identity.
+    /// Listens on a port, using TLS if `identity` is set.
     pub(crate) async fn open(
         &self,
         at: (IpAddr, u16),
@@ -56,7 +56,7 @@ impl Ports {
         });
     }
 
-    /// Returns when all listeners and connections are closed.
+    /// Closes all listeners and connections and waits for them to finish.
     pub(crate) async fn close(&self) {
         self.ending.cancel();
         self.tasks.close();
@@ -82,7 +82,7 @@ fn acceptor(identity: &Identity) -> TlsAcceptor {
 async fn serve(stream: impl AsyncRead + AsyncWrite + Unpin, handler: Handler) {
     let service = hyper::service::service_fn(|request| exchange(request, handler.clone()));
     let connection = hyper::server::conn::http1::Builder::new();
-    // A connection that breaks is the client's concern.
+    // Connection errors are left to the client to report.
     let _ = connection.serve_connection(TokioIo::new(stream), service).await;
 }
 
@@ -96,7 +96,7 @@ async fn exchange(
     request.upload = upload(request.header("content-type"), request.body.clone()).await;
     let reply = tokio::task::spawn_blocking(move || handler(&request)).await?;
     tokio::time::sleep(reply.hold).await;
-    // The default reply has no valid status, and an error closes the connection.
+    // The default reply has an invalid status. The resulting error closes the connection.
     let mut response = http::Response::builder().status(reply.status);
     for (name, value) in reply.headers {
         response = response.header(name, value);

@@ -1,4 +1,4 @@
-//! Which request goes where, and who may send it.
+//! REST request routing and authorization.
 
 use serde_json::{Value, json};
 
@@ -8,7 +8,7 @@ use crate::store::Store;
 use crate::wire::{Answer, Reply, Request, found, ok, refuse};
 use crate::{file, import, rules, status, views, writes, yaml};
 
-/// Answers a request to the REST port.
+/// Handles a request to the REST port.
 pub(crate) fn answer(store: &mut Store, request: &Request) -> Reply {
     let (method, uri) = (request.head.method.as_str(), &request.head.uri);
     let target = uri.path_and_query().map_or("", |target| target.as_str());
@@ -149,7 +149,7 @@ fn write(
             let rule = rules::admission(kv, true, config)?;
             return Ok(json!({"rule": views::admission_rule(&rule)}));
         }
-        // The alert about the store Secret cannot be accepted, though the answer is 200.
+        // The store Secret alert cannot be acknowledged, although the response is 200.
         ("POST", ["v1", "internal", "alert"]) => Ok(()),
         ("POST", ["v1", "group"]) | ("PATCH", ["v1", "group", _]) => {
             writes::group(kv, &path[2..], config)

@@ -1,4 +1,4 @@
-//! REST writes of network, response and admission rules.
+//! REST write handlers for network, response and admission rules.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use crate::kv::{DENY, EXCEPTION, Kv, NEVER, Rules, fill, items, now, text};
 use crate::views::{CONTAINERS, applications};
 use crate::wire::{Reply, found, refuse, require};
 
-/// Makes the stored form of a rule from the one before, which may be null, and what was sent.
+/// Builds a stored rule from its previous value, which may be null, and the request.
 pub(crate) type Build = fn(&Kv, &Value, &Value) -> Result<Value, Reply>;
 
 fn require_group(kv: &Kv, name: &Value) -> Result<(), Reply> {
@@ -49,7 +49,8 @@ pub(crate) fn response(kv: &Kv, old: &Value, given: &Value) -> Result<Value, Rep
     Ok(rule)
 }
 
-/// Where `after` points: 0 is first, an id is after that rule, its negative before, none is last.
+/// Resolves `after` to a position: 0 means first, an ID means after that rule, a negative ID means
+/// before it, and no value means last.
 fn place(heads: &[Value], after: &Value) -> Result<usize, Reply> {
     match after.as_i64() {
         None => Ok(heads.len()),
@@ -61,7 +62,7 @@ fn place(heads: &[Value], after: &Value) -> Result<usize, Reply> {
     }
 }
 
-/// Moves one rule, or inserts some. A new one keeps its id, unless that is 0.
+/// Moves one rule or inserts new ones. A new rule keeps its ID unless that is 0.
 pub(crate) fn arrange(kv: &mut Kv, rules: Rules, build: Build, body: &Value) -> Result<(), Reply> {
     let (mut heads, moved, insert) = (kv.heads(rules), &body["move"], &body["insert"]);
     if moved.is_object() {
@@ -87,7 +88,7 @@ pub(crate) fn arrange(kv: &mut Kv, rules: Rules, build: Build, body: &Value) -> 
     Ok(())
 }
 
-/// Changes the fields of one rule that were sent.
+/// Updates the fields of a rule that are present in the request.
 pub(crate) fn change(kv: &mut Kv, key: &str, build: Build, given: &Value) -> Result<(), Reply> {
     let old = found(kv.get(key))?;
     require(given["id"] == old["id"], "the ids of path and body differ")?;
@@ -95,7 +96,8 @@ pub(crate) fn change(kv: &mut Kv, key: &str, build: Build, given: &Value) -> Res
     Ok(())
 }
 
-/// Changes an admission rule, or makes a `new` one: last in its list, whatever id was sent.
+/// Updates an admission rule, or creates one if `new` is set. A new rule is appended, and the ID in
+/// the request is ignored.
 pub(crate) fn admission(kv: &mut Kv, new: bool, given: &Value) -> Result<Value, Reply> {
     require(["deny", "exception"].contains(&text(&given["rule_type"])), "no such rule type")?;
     let list = if given["rule_type"] == "deny" { DENY } else { EXCEPTION };

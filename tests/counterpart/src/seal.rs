@@ -1,4 +1,4 @@
-//! Sealed fields and salted hashes.
+//! Field encryption and salted hashes.
 
 use std::collections::BTreeMap;
 use std::sync::Mutex;
@@ -14,15 +14,15 @@ use sha2::{Digest, Sha256, Sha512};
 
 use crate::start::Keys;
 
-/// The names of the fields that are stored sealed, with a space between them.
+/// Space-separated names of the fields that are stored encrypted.
 const SEALED: &str = "bind_password x509_cert signing_cert signing_key client_secret password \
     accountID apikey providerId personal_access_token auth_token gitlab_private_token \
     access_key_id secret_access_key json_key secret ca_cert client_key client_cert";
 
-/// Seals and opens fields as one version of the controller does.
+/// Encrypts and decrypts fields as a specific controller version does.
 pub(crate) struct Sealer {
     pub(crate) keys: Keys,
-    /// Whether this version is older than the store Secret.
+    /// Whether this version predates the store Secret.
     pub(crate) legacy: bool,
 }
 
@@ -60,8 +60,9 @@ impl Sealer {
         String::from_utf8(bytes).ok()
     }
 
-    /// Seals anew the fields of a line that are under the fixed key, or `all` of them. Those that
-    /// do not open stay as they are, and their names are returned beside the line.
+    /// Re-encrypts the fields of a line that use the fixed key, or all fields if `all` is set.
+    /// Returns the new line and the names of the fields that could not be decrypted, which are left
+    /// unchanged.
     pub(crate) fn renew(&self, line: &str, all: bool) -> (String, Vec<String>) {
         let (mut renewed, mut failed) = (line.to_owned(), Vec::new());
         each_sealed(&mut serde_json::from_str(line).unwrap_or_default(), &mut |name, field| {
@@ -76,8 +77,8 @@ impl Sealer {
         (renewed, failed)
     }
 
-    /// Opens the fields of an object. One that does not open is taken for its own text, so that
-    /// the next save seals it a second time.
+    /// Decrypts the fields of an object. A field that cannot be decrypted is treated as plaintext,
+    /// so the next save encrypts it twice.
     pub(crate) fn opened(&self, mut object: Value) -> Value {
         each_sealed(&mut object, &mut |_, field| {
             *field = self.open(field).unwrap_or_else(|| field.clone());
@@ -91,12 +92,12 @@ impl Sealer {
     }
 }
 
-/// Whether a controller can work with this Secret.
+/// Returns whether the Secret has a current key of at least 32 bytes.
 pub(crate) fn usable(keys: &Keys) -> bool {
     keys.last_key_value().is_some_and(|(_, key)| key.len() >= 32)
 }
 
-/// An object as REST shows it: with its sealed fields empty.
+/// Blanks the encrypted fields of an object, as the REST API does.
 pub(crate) fn masked(mut object: Value) -> Value {
     each_sealed(&mut object, &mut |_, field| field.clear());
     object
@@ -120,7 +121,7 @@ fn each_sealed(value: &mut Value, visit: &mut dyn FnMut(&str, &mut String)) {
     }
 }
 
-/// The stored form of a password or of the secret of an API key.
+/// Hashes a password or API key secret for storage.
 pub(crate) fn hash(secret: &str) -> String {
     let salt = random::<16>();
     format!("s-{}-{}", hex::encode(salt), hex::encode(derive(secret.as_bytes(), &salt)))
@@ -134,7 +135,7 @@ pub(crate) fn matches(secret: &str, stored: &str) -> bool {
     }
 }
 
-/// Bytes that differ from call to call. They protect nothing real.
+/// Returns random bytes that are not cryptographically secure, which is enough for a fake.
 pub(crate) fn random<const N: usize>() -> [u8; N] {
     std::array::from_fn(|_| fastrand::u8(..))
 }
@@ -143,7 +144,7 @@ fn cipher(key: &[u8], salt: &[u8]) -> Aes256Gcm {
     Aes256Gcm::new(&derive(&Sha256::digest(key), salt).into())
 }
 
-/// PBKDF2, which takes a tenth of a second and is therefore remembered.
+/// Derives a key with PBKDF2. Results are cached because each takes about 100 ms.
 fn derive(secret: &[u8], salt: &[u8]) -> [u8; 32] {
     static KNOWN: Mutex<BTreeMap<[Vec<u8>; 2], [u8; 32]>> = Mutex::new(BTreeMap::new());
     let input = [secret.to_vec(), salt.to_vec()];

@@ -1,4 +1,4 @@
-//! What a test chooses: how a controller starts, and what goes wrong in it.
+//! Startup options and injectable faults of the fake controller.
 
 use std::collections::BTreeMap;
 use std::net::{IpAddr, UdpSocket};
@@ -12,14 +12,14 @@ pub type Keys = BTreeMap<u32, Vec<u8>>;
 /// A TLS certificate with its key.
 #[derive(Clone, Debug)]
 pub struct Identity {
-    /// The certificate, as PEM.
+    /// The PEM-encoded certificate.
     pub certificate: String,
-    /// Its private key, as PEM.
+    /// The PEM-encoded private key.
     pub key: String,
 }
 
 impl Identity {
-    /// A new self-signed certificate whose common name and only DNS name are `neuvector`.
+    /// Generates a self-signed certificate whose common name and only DNS name are `neuvector`.
     pub fn new() -> Self {
         let key = rcgen::KeyPair::generate().expect("a key pair");
         let mut params = rcgen::CertificateParams::new(["neuvector".to_owned()]).expect("a name");
@@ -35,7 +35,7 @@ impl Default for Identity {
     }
 }
 
-/// All that a controller is started with.
+/// Startup options for a fake controller.
 #[derive(Clone, Debug)]
 pub struct Start {
     /// A loopback address. The ports are fixed: 10443 for REST, 20443 and 30443 for the webhooks,
@@ -43,64 +43,66 @@ pub struct Start {
     pub ip: IpAddr,
     /// The certificate of the REST port.
     pub identity: Identity,
-    /// The store Secret. From v5.4.7 on it needs a current key of 32 bytes or more.
+    /// The store Secret. v5.4.7 and later need a current key of at least 32 bytes.
     pub keys: Keys,
-    /// The first password of `admin`, if the state brings no such user.
+    /// The initial password of `admin`, used if the state has no such user.
     pub bootstrap_password: String,
-    /// Such as `v5.6.0`. Below v5.4.7 fields are sealed with the fixed key.
+    /// The version to emulate, such as `v5.6.0`. Versions before v5.4.7 encrypt fields with the
+    /// fixed key.
     pub version: String,
-    /// What the controller holds when it comes up.
     pub state: State,
 }
 
-/// What a controller holds when it comes up.
+/// The initial state of a fake controller.
 #[derive(Clone, Debug)]
 pub enum State {
-    /// A new installation, which waits for the bootstrap login.
+    /// A fresh installation that is waiting for the bootstrap login.
     Empty,
     /// The pairs of this gzip export, byte for byte.
     Export(Vec<u8>),
-    /// The `*.backup` files of this directory. Endpoints without a file are as if newly installed.
+    /// The `*.backup` files in this directory. Endpoints without a file get the installation
+    /// defaults.
     Volume(PathBuf),
-    /// A small invented installation, all of whose names begin with `quay`.
+    /// A small sample installation with names that start with `quay`.
     Example,
 }
 
-/// Something that goes wrong in a real controller.
+/// A failure mode of a real controller that the fake can reproduce.
 #[derive(Clone, Debug)]
 pub enum Fault {
-    /// Exports lack whole endpoints, with status 200 and a clean gzip. REST lists still show them.
+    /// Exports omit entire endpoints but still return status 200 and valid gzip. REST lists still
+    /// show those endpoints.
     MissedLocks {
-        /// Such as `group`.
+        /// The endpoints to omit, such as `group`.
         endpoints: Vec<String>,
-        /// How many exports from now on.
+        /// Number of exports affected.
         times: u32,
-        /// How long each of them takes.
+        /// Delay of each affected export.
         wait: Duration,
     },
-    /// The next import purges, writes some pairs and ends with status 500, code 18. Sessions go
-    /// on; its temporary token does not, nor does an API key that it purged.
+    /// The next import purges, writes some pairs and fails with status 500, code 18. Sessions stay
+    /// valid, but its temporary token and any purged API key do not.
     ImportFailsAfter {
-        /// How many pairs of the file it gets through.
+        /// Number of pairs written before the failure.
         pairs: usize,
     },
-    /// The next import purges as usual, does not write one endpoint, and ends as `done`.
+    /// The next import purges as usual, skips one endpoint, and still reports `done`.
     ImportSkips {
-        /// Such as `server`.
+        /// The endpoint to skip, such as `server`.
         endpoint: String,
     },
-    /// The next import stalls: polls get status 200 and `no_response`. Then it goes on.
+    /// The next import stalls, so that polls return status 200 and `no_response`, and then resumes.
     NoResponse {
-        /// How many polls get that answer.
+        /// Number of polls that return `no_response`.
         polls: u32,
     },
-    /// Whether `GET /v1/eula` answers 500.
+    /// Whether `GET /v1/eula` returns 500.
     EulaBroken(bool),
 }
 
-/// A loopback address that neither this process nor another running one was given.
+/// Returns a loopback address that no running process has claimed through this function.
 pub fn free_ip() -> IpAddr {
-    // A socket that stays bound until the process ends is the claim on its address.
+    // An address is claimed by a socket that stays bound until the process exits.
     static CLAIMS: Mutex<Vec<UdpSocket>> = Mutex::new(Vec::new());
     for _ in 0..1000 {
         let ip = [127, fastrand::u8(64..255), fastrand::u8(..), fastrand::u8(1..255)].into();

@@ -1,4 +1,4 @@
-//! What a controller says about itself and its cluster.
+//! REST endpoints that report controller and cluster status.
 
 use serde_json::{Value, json};
 use sha2::{Digest, Sha256};
@@ -12,7 +12,8 @@ use crate::wire::{Answer, ok, refuse};
 /// The name of the controller's pod.
 pub(crate) const POD: &str = "neuvector-controller-pod-0";
 
-/// The command is named while the licence is not accepted and `admin` has its first password.
+/// Handles `GET /v1/eula`. The response includes the bootstrap password command until the license
+/// is accepted or `admin` changes the initial password.
 pub(crate) fn eula(store: &Store) -> Answer {
     if store.eula_broken {
         return Err(refuse(500, 9, ""));
@@ -82,7 +83,7 @@ pub(crate) fn federation(kv: &Kv) -> Value {
     member
 }
 
-/// The one stored object of the settings, dealt out into the groups of `/v2/system/config`.
+/// Splits the single stored settings object into the groups of `/v2/system/config`.
 pub(crate) fn settings(kv: &Kv) -> Value {
     let system = masked(kv.get("system"));
     let twins = [["monitor_service_mesh", "tap_proxymesh"], ["syslog_status", "syslog_enable"]];

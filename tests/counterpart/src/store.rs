@@ -1,4 +1,4 @@
-//! All that one controller knows.
+//! The in-memory state of a fake controller.
 
 use std::collections::BTreeMap;
 use std::iter::RepeatN;
@@ -15,7 +15,7 @@ use crate::seal::{Sealer, random, usable};
 use crate::start::{Keys, Start, State};
 use crate::{example, file};
 
-/// The state behind all ports.
+/// The state shared by all listeners.
 pub(crate) struct Store {
     pub(crate) ip: IpAddr,
     pub(crate) id: String,
@@ -23,9 +23,9 @@ pub(crate) struct Store {
     pub(crate) started: Timestamp,
     pub(crate) kv: Kv,
     pub(crate) sealer: Sealer,
-    /// The Secret as it is now, even if the sealer cannot work with it.
+    /// The current Secret, even if it is unusable for encryption.
     pub(crate) secret: Keys,
-    /// The key that sealed the webhooks' certificates at the first start.
+    /// The key that encrypted the webhook certificates at the first start.
     certificate_key: Option<(u32, Vec<u8>)>,
     pub(crate) sessions: BTreeMap<String, Caller>,
     /// Temporary tokens of imports. Each becomes a session when it is first used.
@@ -35,7 +35,7 @@ pub(crate) struct Store {
     pub(crate) events: Vec<Value>,
     pub(crate) requests: Vec<String>,
     pub(crate) imports: Vec<Vec<String>>,
-    /// For each of the next exports, what it lacks and how long it takes.
+    /// The omitted endpoints and the delay for each upcoming export.
     pub(crate) missed_locks: RepeatN<(Vec<String>, Duration)>,
     pub(crate) next_import: Mishaps,
     pub(crate) eula_broken: bool,
@@ -86,7 +86,7 @@ impl Store {
         self.certificate_key.as_ref().is_none_or(|(n, key)| self.secret.get(n) == Some(key))
     }
 
-    /// Writes one pair of a backup, and returns the names of its fields that do not open.
+    /// Stores one pair from a backup, and returns the names of the fields that cannot be decrypted.
     pub(crate) fn restore(&mut self, key: &str, line: &str, reseal: bool) -> Vec<String> {
         if line.is_empty() {
             return Vec::new();

@@ -1,4 +1,4 @@
-//! Stored objects as REST shows them.
+//! REST representations of stored objects.
 
 use serde_json::{Value, json};
 
@@ -6,9 +6,9 @@ use crate::auth::permissions;
 use crate::kv::{Kv, NETWORK, RESPONSE, fill, items, seconds};
 use crate::seal::masked;
 
-/// The kinds of container that an admission rule looks at, by their bit.
+/// The container kinds that an admission rule can apply to, indexed by bit position.
 pub(crate) const CONTAINERS: [&str; 3] = ["containers", "init_containers", "ephemeral_containers"];
-/// The fields of a registry that REST names otherwise than the store.
+/// Registry fields whose names differ between the REST API and the store.
 pub(crate) const REGISTRY: &[[&str; 2]] = &[
     ["registry_type", "type"],
     ["rescan_after_db_update", "rescan_image"],
@@ -17,7 +17,8 @@ pub(crate) const REGISTRY: &[[&str; 2]] = &[
     ["ibm_cloud_token_url", "ibmcloud_token_url"],
 ];
 
-/// The applications of network rules: the store has their numbers, REST their names.
+/// Returns the applications of network rules as `(number, name)`. The store uses numbers, and the
+/// REST API uses names.
 pub(crate) fn applications() -> impl Iterator<Item = (u64, &'static str)> {
     let protocols = "HTTP SSL SSH DNS DHCP NTP TFTP Echo RTSP SIP";
     let servers = "MySQL Redis ZooKeeper Cassandra MongoDB PostgreSQL Kafka Couchbase Wordpress \
@@ -27,7 +28,7 @@ pub(crate) fn applications() -> impl Iterator<Item = (u64, &'static str)> {
     runs.into_iter().flat_map(|(first, names)| (first..).zip(names.split(' ')))
 }
 
-/// Like [`fill`], and says by name who made the object.
+/// Like [`fill`], but also converts the numeric `cfg_type` to its name.
 pub(crate) fn view(shape: Value, stored: &Value, twins: &[[&str; 2]]) -> Value {
     let mut shown = fill(shape, stored, twins);
     shown["cfg_type"] = json!(match stored["cfg_type"].as_u64() {
@@ -47,7 +48,7 @@ pub(crate) fn api_key(stored: &Value) -> Value {
     fill(shape, stored, &[])
 }
 
-/// The roles that can be given. Globally that includes having none.
+/// Returns the assignable roles. The global list includes the empty role.
 pub(crate) fn role_names(kv: &Kv, global: bool) -> Vec<&str> {
     let mut names = vec!["admin", "reader", "ciops"];
     if global && kv.fed_role() == "master" {
@@ -121,12 +122,12 @@ fn group(stored: &Value) -> Value {
     shown
 }
 
-/// Whether a network rule or a response rule names a group.
+/// Returns whether a network or response rule refers to `group`.
 pub(crate) fn names(rule: &Value, group: &Value) -> bool {
     ["from", "to", "group"].iter().any(|field| rule[field] == *group)
 }
 
-/// All groups, with the ids of their rules.
+/// Returns all groups with the IDs of their rules.
 pub(crate) fn groups(kv: &Kv) -> Vec<Value> {
     let lists = [("policy_rules", kv.rules(NETWORK)), ("response_rules", kv.rules(RESPONSE))];
     let groups = kv.below("group/").map(|(_, stored)| {
@@ -140,7 +141,7 @@ pub(crate) fn groups(kv: &Kv) -> Vec<Value> {
     groups.collect()
 }
 
-/// One group, with its rules.
+/// Returns one group with its full rules.
 pub(crate) fn group_in_full(kv: &Kv, stored: &Value) -> Value {
     let own = |rules| kv.rules(rules).into_iter().filter(|rule| names(rule, &stored["name"]));
     let mut shown = group(stored);

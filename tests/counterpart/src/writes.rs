@@ -1,4 +1,4 @@
-//! REST writes of objects that have a name: groups with their profiles, servers, registries.
+//! REST write handlers for named objects: groups and their profiles, servers and registries.
 
 use serde_json::{Value, json};
 
@@ -7,8 +7,8 @@ use crate::seal::{Sealer, random};
 use crate::views::REGISTRY;
 use crate::wire::{Reply, found, refuse, require};
 
-/// The key and the stored value of what a request writes. With a name in the `path` the object
-/// must exist; without one it must not, and the value is null.
+/// Returns the key and stored value of the object that a request writes. If `path` has a name, the
+/// object must exist. Otherwise it must not exist, and the value is null.
 pub(crate) fn target(
     kv: &Kv,
     endpoint: &str,
@@ -46,7 +46,7 @@ pub(crate) fn new_group() -> Value {
         "cap_intcp": false, "cfg_type": 2, "baseline_profile": ""})
 }
 
-/// Adds the empty profiles that a group lacks. Only groups of containers have sensors.
+/// Adds any missing profiles to a group. Only container groups have sensors.
 pub(crate) fn add_profiles(kv: &mut Kv, group: &Value) {
     let (name, maker) = (text(&group["name"]), &group["cfg_type"]);
     let sensors = json!({"name": name, "status": true, "sensors": [], "cfg_type": maker});
@@ -88,7 +88,8 @@ pub(crate) fn processes(kv: &mut Kv, group: &str, given: &Value) -> Result<(), R
     Ok(())
 }
 
-/// A filter is stored twice: what to watch in `file_monitor`, who may touch it in `file_rule`.
+/// Updates a group's file filters. Each is stored twice: the watched path in `file_monitor`, and
+/// the allowed applications in `file_rule`.
 pub(crate) fn files(kv: &mut Kv, group: &str, given: &Value) -> Result<(), Reply> {
     let keys = ["file_monitor", "file_rule"].map(|endpoint| format!("{endpoint}/{group}"));
     let (mut monitor, mut rules) = (found(kv.get(&keys[0]))?, found(kv.get(&keys[1]))?);
@@ -121,7 +122,7 @@ pub(crate) fn files(kv: &mut Kv, group: &str, given: &Value) -> Result<(), Reply
     Ok(())
 }
 
-/// A text with stars as a regular expression.
+/// Converts a glob to a regular expression.
 fn pattern(glob: &str) -> String {
     glob.replace('.', "\\.").replace('*', ".*")
 }
@@ -161,7 +162,7 @@ pub(crate) fn registry(
         "schedule": "manual", "poll_period": 0,
     });
     let mut registry = fill(shape, &sealer.opened(old), &[]);
-    // The second version of the API has the same fields, in three groups.
+    // Version 2 of the API has the same fields, split into three groups.
     for part in [given, &given["auth"], &given["scan"], &given["integrations"]] {
         registry = fill(registry, part, REGISTRY);
         registry = fill(registry, &part["schedule"], &[["interval", "poll_period"]]);

@@ -1,4 +1,5 @@
-//! Groups and admission rules as YAML, with the losses that this way has.
+//! YAML export and import of groups and admission rules, which loses data as the real controller
+//! does.
 
 use serde_json::{Value, json};
 
@@ -16,7 +17,7 @@ fn attachment(name: &str, document: &Value) -> Answer {
     Ok(Reply { status: 200, headers, body, ..Reply::default() })
 }
 
-/// The objects of a list, each brought into one shape.
+/// Maps each object in `list` onto `shape`.
 fn each(list: &Value, shape: &Value) -> Value {
     items(list).iter().map(|item| fill(shape.clone(), item, &[])).collect()
 }
@@ -96,15 +97,15 @@ pub(crate) fn export_admission(kv: &Kv, asked: &Value) -> Answer {
     attachment("cfgAdmissionRulesExport.yaml", &document)
 }
 
-/// Reads the body of an import of `group` or `admission`.
+/// Parses the body of a `group` or `admission` import.
 pub(crate) fn read(kind: &str, request: &Request) -> Result<Work, Reply> {
     let document = serde_saphyr::from_str(&String::from_utf8_lossy(&request.body));
     let apply = if kind == "group" { import_groups } else { import_admission };
     Ok(Work::Yaml(apply, document.map_err(|_| refuse(400, 6, ""))?))
 }
 
-/// The rules of each group get new ids and places, and network rules lose their comments.
-/// Process and file profiles are left as they are.
+/// Imports groups. Their rules get new IDs and positions, and network rules lose their comments.
+/// Process and file profiles are unchanged.
 fn import_groups(kv: &mut Kv, document: &Value) -> Result<(), Reply> {
     for spec in items(&document["items"]).iter().map(|item| &item["spec"]) {
         let mut target = spec["target"]["selector"].clone();
@@ -134,7 +135,8 @@ fn import_groups(kv: &mut Kv, document: &Value) -> Result<(), Reply> {
     Ok(())
 }
 
-/// All rules that are not built in go, whether the file has them or not.
+/// Imports admission rules. All rules that are not built in are deleted first, whether or not the
+/// file has them.
 fn import_admission(kv: &mut Kv, document: &Value) -> Result<(), Reply> {
     for list in [DENY, EXCEPTION] {
         kv.delete(list, |rule| rule["critical"] != true);

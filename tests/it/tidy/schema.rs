@@ -1,5 +1,6 @@
-//! The gRPC schema is for ever: a fleet, its agents and its operators are never upgraded at one
-//! moment. What stands in `proto/strongroom/v1/frozen.txt` is never changed; new fields add lines.
+//! Checks that the gRPC schema stays backward compatible, because coordinators, agents and CLIs are
+//! never upgraded at the same time. Existing lines in `proto/strongroom/v1/frozen.txt` never
+//! change; new fields add lines.
 
 use std::collections::BTreeSet;
 
@@ -8,7 +9,7 @@ use prost_types::field_descriptor_proto::{Label, Type};
 use prost_types::{DescriptorProto, FieldDescriptorProto, FileDescriptorSet};
 use tests::binary::workspace;
 
-/// The type as it is on the wire, with the name of what it refers to.
+/// Returns a field's protobuf type and label, using the full name for messages and enums.
 fn type_of(field: &FieldDescriptorProto) -> String {
     let name = field.type_name().trim_start_matches('.');
     let kind = match field.r#type() {
@@ -36,7 +37,7 @@ fn add_message(scope: &str, message: &DescriptorProto, lines: &mut BTreeSet<Stri
     message.nested_type.iter().for_each(|nested| add_message(&name, nested, lines));
 }
 
-/// Everything that the other end relies on, one line each.
+/// Returns one line for each message, field, enum value and RPC that a peer relies on.
 fn lines(schema: &FileDescriptorSet) -> BTreeSet<String> {
     let mut lines = BTreeSet::new();
     for file in schema.file.iter().filter(|file| file.package() == "strongroom.v1") {

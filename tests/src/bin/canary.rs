@@ -1,5 +1,6 @@
-//! `cargo run --release -p tests --bin canary -- --snapshots 100 [--seed N]`: see
-//! `tests::canary`. Ends with 1 when anything was wrong.
+//! Runs the snapshot consistency test in `tests::canary`, and exits with code 1 on any violation.
+//!
+//! Usage: `cargo run --release -p tests --bin canary -- --snapshots 100 [--seed N]`
 
 use std::process::ExitCode;
 

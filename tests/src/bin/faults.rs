@@ -1,5 +1,7 @@
-//! Crash points and corruption, the whole of it: minutes to an hour, and tables for `docs/proof.md`.
-//! Build the product first, with the same profile: `cargo build --release -p strongroom`.
+//! Runs the full crash-point and corruption sweeps, and prints the tables for `docs/proof.md`. A
+//! run takes from minutes to an hour.
+//!
+//! Build the product first with the same profile: `cargo build --release -p strongroom`.
 
 use std::process::ExitCode;
 

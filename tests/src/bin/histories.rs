@@ -1,5 +1,7 @@
-//! `cargo run --release -p tests --bin histories -- --runs 300 [--seed N]`: see
-//! `tests::histories`. Ends with 1 when a run was not good, or too many showed nothing.
+//! Runs the linearizability test in `tests::histories`. Exits with code 1 if a run fails or too
+//! many runs are inconclusive.
+//!
+//! Usage: `cargo run --release -p tests --bin histories -- --runs 300 [--seed N]`
 
 use std::path::PathBuf;
 use std::process::ExitCode;
@@ -37,11 +39,13 @@ fn main() -> ExitCode {
     let first = arguments.seed.unwrap_or_else(|| fastrand::u64(..1 << 40));
     let (mut good, mut void, mut bad, mut answered) = (0, 0, 0, 0);
     let mut seed = first;
-    // More void runs than good ones: the machine is no place for this.
+    // Give up if inconclusive runs outnumber good ones by more than three, because the machine is
+    // then unsuitable.
     while good + bad < arguments.runs && void <= good + 3 {
         let again =
             format!("cargo run --release -p tests --bin histories -- --runs 1 --seed {seed}");
-        // A fleet that does not come back ends its run in the middle, and has said where its files are.
+        // A run panics if its fleet does not recover. It has already printed the location of its
+        // files.
         let Ok(run) = std::panic::catch_unwind(|| histories::run(seed, reads, &keep)) else {
             println!("seed {seed}: WRONG: the run was aborted\n  replay: {again}");
             bad += 1;

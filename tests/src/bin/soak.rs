@@ -1,5 +1,7 @@
-//! `cargo run --release -p tests --bin soak -- --minutes 20`: see `tests::load`. Ends with 1 when a
-//! commit failed or took long, a node took more memory than it may, or memory or files grew all the time.
+//! Soak test: `cargo run --release -p tests --bin soak -- --minutes 20`. See `tests::load`.
+//!
+//! Exits with code 1 if a commit failed or was too slow, a node exceeded its memory limit, or
+//! memory use or the number of open files kept growing.
 
 use std::process::ExitCode;
 use std::time::Duration;
@@ -33,7 +35,7 @@ fn main() -> ExitCode {
         let memory = memory.map(|bytes| format!("{:>6}", bytes >> 20)).join(" ");
         let files = [held.before.files, early.files, late.files, held.after.files];
         println!("{node:>4} {memory}; {files:?}");
-        // Each point that was committed meanwhile stays, and takes about a kilobyte.
+        // Every backup committed during the run is retained and uses about a kilobyte.
         let grown = late.memory.saturating_sub(early.memory + (report.commits as u64 * 2048));
         good &= held.peak() < MEMORY_MAX && grown <= early.memory / 10;
         good &= late.files <= early.files + early.files / 10;

@@ -1,5 +1,7 @@
-//! `cargo run --release -p tests --bin stories`: the story on much more than a test takes. Build the
-//! product first, with the same profile: `cargo build --release -p strongroom`.
+//! Runs the end-to-end backup and restore scenario on much more data than the tests use:
+//! `cargo run --release -p tests --bin stories`.
+//!
+//! Build the product first, with the same profile: `cargo build --release -p strongroom`.
 
 use std::time::Instant;
 

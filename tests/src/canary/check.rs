@@ -1,44 +1,44 @@
-//! What a good file must hold and must not: decided from what the writers know.
+//! Checks a valid snapshot against the writers' records of which writes it must and must not
+//! contain.
 
 use std::collections::BTreeMap;
 use std::time::Instant;
 
 use proto_types::ClusterId;
 
-/// One write: the next point of a cluster.
+/// A single write: the next backup of a cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Canary {
-    /// Whose.
     pub cluster: ClusterId,
-    /// Number of the point; a cluster's points are written one after the other.
+    /// Sequence number of the backup. A cluster writes its backups one at a time.
     pub sequence: u64,
-    /// Before the request was first sent.
+    /// Time just before the request was first sent.
     pub begun: Instant,
-    /// When it was acknowledged, and at which index of the log it stands.
+    /// Time of the acknowledgement, and the write's log index.
     pub acknowledged: Option<(Instant, u64)>,
 }
 
-/// When a snapshot was saved.
+/// The time span in which a snapshot was saved.
 #[derive(Debug, Clone, Copy)]
 pub struct Save {
-    /// Before the verb was started.
+    /// Time just before the command started.
     pub began: Instant,
-    /// After it had ended.
+    /// Time just after the command exited.
     pub ended: Instant,
 }
 
-/// What a good file holds of the writers.
+/// The writers' backups found in a valid snapshot file.
 #[derive(Debug, Clone, Default)]
 pub struct Found {
-    /// Up to where in the log it says that it goes.
+    /// Last log index that the snapshot claims to cover.
     pub index: u64,
-    /// Per cluster the number of its last point; all before it are there.
+    /// Sequence number of each cluster's last backup. All earlier backups are present.
     pub heads: BTreeMap<ClusterId, u64>,
-    /// What was wrong with the file in itself.
+    /// Internal inconsistencies of the file.
     pub wrong: Vec<String>,
 }
 
-/// Everything that is wrong with a good file.
+/// Returns all consistency violations in a valid snapshot file.
 #[must_use]
 pub fn check(file: &Found, save: &Save, canaries: &[Canary]) -> Vec<String> {
     let mut wrong = file.wrong.clone();
@@ -87,8 +87,8 @@ mod tests {
 
     const HARBOUR: ClusterId = ClusterId::from_bytes([7; 16]);
 
-    /// Points 1 to 4, begun and acknowledged at these seconds and at these places of the log; the
-    /// save goes from second 3 to second 6.
+    /// Checks a snapshot against backups 1 to 4, which have fixed start times, acknowledgement
+    /// times (in seconds) and log indexes. The save runs from second 3 to second 6.
     fn wrong(index: u64, head: u64, fourth: Option<u64>) -> Vec<String> {
         let zero = Instant::now();
         let at = |seconds| zero + Duration::from_secs(seconds);
@@ -117,11 +117,11 @@ mod tests {
 
     #[test]
     fn canary_that_is_missing_is_noticed() {
-        // From a leader that was none any more.
+        // A snapshot from a deposed leader.
         let found = wrong(15, 1, Some(40));
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("acknowledged before the save began"), "{found:?}");
-        // A hole before the index.
+        // A gap before the snapshot's index.
         let found = wrong(30, 2, Some(40));
         assert_eq!(found.len(), 1, "{found:?}");
         assert!(found[0].contains("stands at 30, and is not in the file"), "{found:?}");

@@ -1,33 +1,34 @@
-//! What happens in a round: given again by the same seed, as far as a plan can say it.
+//! Fault plan for one canary round, derived deterministically from a seed.
 
-/// Something that happens while a snapshot is saved.
+/// A fault that is injected while a snapshot is saved.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Happening {
-    /// The leader was paused long before, another leads and has acknowledged writes; the old one
-    /// is asked for the snapshot and wakes up.
+    /// The leader is paused before the save, until a new leader has acknowledged writes. The old
+    /// leader is then asked for the snapshot and resumed.
     OldLeaderAsked,
-    /// The leader is paused, maybe past an election, and wakes up with the stream still open.
+    /// The leader is paused, possibly past an election, and resumes with the stream still open.
     LeaderPaused,
-    /// SIGKILL of the leader.
+    /// The leader is killed with SIGKILL.
     LeaderKilled,
-    /// Both others are paused: the leader is cut off from its peers.
+    /// Both followers are paused, which isolates the leader.
     LeaderCutOff,
-    /// Leadership goes to another by an operator's verb.
+    /// A user transfers leadership to another node.
     LeaderMoved,
-    /// Leadership goes to another and comes back: the same leader, in another term.
+    /// Leadership is transferred away and back, so the same node leads in a later term.
     LeaderMovedAndBack,
-    /// One of the others is paused.
+    /// One follower is paused.
     FollowerPaused,
-    /// SIGKILL of one of the others, maybe of the one that passes the stream on.
+    /// One follower is killed with SIGKILL. It may be the node that forwards the stream.
     FollowerKilled,
-    /// SIGKILL of whoever saves.
+    /// The `snapshot save` process is killed with SIGKILL.
     SaverKilled,
-    /// Nothing.
+    /// No fault.
     Nothing,
 }
 
 impl Happening {
-    /// All, those first that are most likely to catch a wrong file: a short run has them too.
+    /// All faults. Those most likely to expose an incorrect snapshot come first, so that short runs
+    /// include them.
     pub const ALL: [Self; 10] = [
         Self::OldLeaderAsked,
         Self::LeaderPaused,
@@ -42,34 +43,36 @@ impl Happening {
     ];
 }
 
-/// One round.
+/// Parameters of one round.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plan {
-    /// What happens.
+    /// The fault to inject.
     pub happening: Happening,
-    /// How long after the save was begun, in thousandths of how long it takes undisturbed.
+    /// Delay between the start of the save and the fault, in thousandths of the undisturbed save
+    /// duration.
     pub moment: u32,
-    /// How long who is paused stays so, in milliseconds.
+    /// Duration of a pause, in milliseconds.
     pub pause_ms: u64,
-    /// How long saving takes undisturbed, in milliseconds, by `--limit`.
+    /// Duration of an undisturbed save, in milliseconds. It is set through `--limit`.
     pub save_ms: u64,
-    /// Which node is asked: 0 the leader, 1 and 2 the others.
+    /// The node to ask for the snapshot: 0 for the leader, 1 or 2 for a follower.
     pub via: usize,
-    /// Which of the others it happens to.
+    /// Index of the follower that the fault targets.
     pub whom: usize,
 }
 
 impl Plan {
-    /// The plan of a round.
+    /// Generates the plan for a round.
     #[must_use]
     pub fn draw(seed: u64, round: u32) -> Self {
-        // Each round for itself, so that one of them can be run alone.
+        // Seed each round separately, so that a single round can be rerun.
         let mut random = fastrand::Rng::with_seed(seed ^ (u64::from(round) + 1) << 32);
         let kind = round as usize % Happening::ALL.len();
         Self {
             happening: Happening::ALL[kind],
             moment: random.u32(0..1100),
-            // From unnoticed to well past an election, which takes up to 1.2 s here.
+            // Ranges from too short to notice to well past an election, which takes up to 1.2 s
+            // here.
             pause_ms: random.u64(100..2500),
             save_ms: random.u64(400..1500),
             via: random.usize(0..3),

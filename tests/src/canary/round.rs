@@ -1,4 +1,4 @@
-//! One snapshot and what happens to the fleet while it is saved.
+//! One canary round: saves a snapshot, injects a fault during the save, and checks the result.
 
 use std::fmt;
 use std::fs::File;
@@ -22,28 +22,28 @@ use crate::client::Answer;
 use crate::fleet::{Fleet, NODES};
 use crate::wait::until_so;
 
-/// Eight tries through new leaders take less.
+/// Long enough for eight attempts through new leaders.
 const SAVE_DEADLINE: Duration = Duration::from_secs(180);
 
-/// Where it takes place.
+/// Environment of a round.
 pub(super) struct Range {
-    /// For the files.
+    /// Directory for the snapshot files.
     pub(super) directory: PathBuf,
-    /// Sealed bytes in the fleet.
+    /// Bytes of encrypted data stored on the coordinators.
     pub(super) filler: usize,
 }
 
-/// How a round ended.
+/// Outcome of a round.
 pub(super) struct Ended {
-    /// The saver's exit code; `None`: it was killed.
+    /// Exit code of `snapshot save`, or `None` if it was killed.
     pub(super) exit: Option<i32>,
-    /// How often it began anew.
+    /// Number of times that the save restarted.
     pub(super) retries: u64,
-    /// What it printed when it failed.
+    /// Last line of standard error, reported if the save failed.
     pub(super) said: String,
-    /// The good file, if there is one.
+    /// The valid snapshot file, if any.
     pub(super) found: Option<(Found, Save)>,
-    /// What is wrong.
+    /// Violations found.
     pub(super) wrong: Vec<String>,
 }
 
@@ -60,7 +60,8 @@ impl fmt::Display for Ended {
     }
 }
 
-/// Saves a snapshot while that happens; the fleet is whole again afterwards.
+/// Saves a snapshot while injecting the planned fault. All coordinators are running again on
+/// return.
 pub(super) async fn run(fleet: &mut Fleet, writers: &Writers, plan: Plan, range: &Range) -> Ended {
     let leader = fleet.leader().await;
     let others = Fleet::others(leader);
@@ -81,10 +82,10 @@ pub(super) async fn run(fleet: &mut Fleet, writers: &Writers, plan: Plan, range:
     let began = Instant::now();
     let mut child = command.spawn().expect("the saver starts");
     let moment = Duration::from_millis(plan.save_ms * u64::from(plan.moment) / 1000);
-    // Not to wait for anything: this is the random moment.
+    // This sleep is not synchronization. It is the planned random delay before the fault.
     tokio::time::sleep(moment).await;
     happen(fleet, plan, leader, &mut child).await;
-    // What it prints fits into a pipe.
+    // The output is small enough to fit in the pipe buffer.
     let output = tokio::time::timeout(SAVE_DEADLINE, child.wait_with_output()).await;
     let output = output.expect("saving ends").expect("it ran");
     let ended = Instant::now();
@@ -111,7 +112,7 @@ pub(super) async fn run(fleet: &mut Fleet, writers: &Writers, plan: Plan, range:
 
 fn saver(fleet: &Fleet, asked: u64, out: &Path, limit: u64) -> std::process::Command {
     let mut addresses = fleet.addresses();
-    // Asked first; the others are there for the retry.
+    // The chosen node goes first. The others are used for retries.
     addresses.sort_by_key(|address| *address != fleet.address(asked));
     let operator = fleet.operator(Role::Operator);
     let cli = Cli::for_fleet(&fleet.scratch("saver"), &addresses, operator.files());
@@ -148,7 +149,7 @@ async fn happen(fleet: &mut Fleet, plan: Plan, leader: u64, saver: &mut Child) {
             return move_to(fleet, &[others[plan.whom], leader]).await;
         }
         Happening::SaverKilled => {
-            // It may have ended by itself.
+            // The process may have exited already.
             let _ = saver.start_kill();
             return;
         }
@@ -163,7 +164,8 @@ async fn happen(fleet: &mut Fleet, plan: Plan, leader: u64, saver: &mut Child) {
     }
 }
 
-/// Leadership goes there, one after the other. That a transfer may fail is not the matter here.
+/// Transfers leadership to each of `nodes` in turn. Failed transfers are irrelevant here and are
+/// ignored.
 async fn move_to(fleet: &Fleet, nodes: &[u64]) {
     let admin = fleet.admin_cli();
     for node in nodes {
@@ -171,7 +173,7 @@ async fn move_to(fleet: &Fleet, nodes: &[u64]) {
     }
 }
 
-/// Everybody runs, and all follow one leader.
+/// Resumes or restarts all nodes and waits until they agree on a leader.
 async fn restore(fleet: &mut Fleet) {
     for node in NODES {
         if fleet.node(node).runs() {
@@ -188,7 +190,7 @@ fn files(directory: &Path) -> Vec<PathBuf> {
     entries.map(|entry| entry.expect("an entry").path()).collect()
 }
 
-/// A file that the saver left.
+/// Inspects a file that the save left behind and records any violations.
 async fn look(path: &Path, out: &Path, save: Save, canaries: &[Canary], result: &mut Ended) {
     let name = path.display();
     let opened = File::open(path).expect("the file can be read");
@@ -214,7 +216,7 @@ async fn look(path: &Path, out: &Path, save: Save, canaries: &[Canary], result: 
     }
 }
 
-/// What a good file has of the writers.
+/// Extracts the writers' backups from a valid snapshot file.
 fn found(file: &snapshot_file::Inspection, clusters: &[ClusterId]) -> Found {
     let mut found = Found { index: file.summary.meta.index, ..Found::default() };
     for id in clusters {

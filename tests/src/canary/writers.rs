@@ -1,5 +1,5 @@
-//! Clusters that write all the time, through whichever coordinator answers, as agents do: the
-//! same write again until it is acknowledged.
+//! Clusters that write canaries continuously. Like agents, they use any coordinator that responds
+//! and retry each write until it is acknowledged.
 
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -18,10 +18,11 @@ use crate::fleet::Fleet;
 use crate::raw::RawCluster;
 use crate::sealed::Content;
 
-/// Between two writes of one writer: some thousand in a long run, not millions.
+/// Delay between a writer's writes, so that a long run produces thousands of writes rather than
+/// millions.
 const PACE: Duration = Duration::from_millis(20);
 
-/// A paused coordinator is given up soon, so that there are writes while it is paused.
+/// Times out quickly on a paused coordinator, so that writes continue during the pause.
 const POLICY: RetryPolicy = RetryPolicy {
     call_timeout: Duration::from_millis(700),
     total_timeout: Duration::from_secs(60),
@@ -29,7 +30,7 @@ const POLICY: RetryPolicy = RetryPolicy {
     delay_max: Duration::from_millis(100),
 };
 
-/// The writers and what they wrote.
+/// The writer tasks and the record of their writes.
 #[derive(Default)]
 pub(super) struct Writers {
     written: Arc<Mutex<Vec<Canary>>>,
@@ -38,7 +39,7 @@ pub(super) struct Writers {
 }
 
 impl Writers {
-    /// Registers a cluster and begins to write.
+    /// Registers a cluster and starts a writer for it.
     pub(super) async fn begin(&mut self, fleet: &Fleet, name: &str) {
         let mut cluster = RawCluster::register(fleet, name).await;
         let began = Instant::now();
@@ -65,17 +66,17 @@ impl Writers {
         lock(&self.written).push(canary);
     }
 
-    /// What was written so far.
+    /// Returns all writes so far.
     pub(super) fn so_far(&self) -> Vec<Canary> {
         lock(&self.written).clone()
     }
 
-    /// Acknowledgements so far.
+    /// Returns the number of acknowledged writes.
     pub(super) fn acknowledged(&self) -> usize {
         lock(&self.written).iter().filter(|canary| canary.acknowledged.is_some()).count()
     }
 
-    /// Ends the writers, each after its last acknowledgement.
+    /// Stops each writer once its last write is acknowledged, and returns all writes.
     pub(super) async fn end(self) -> Vec<Canary> {
         self.over.store(true, Ordering::Relaxed);
         for task in self.tasks {
@@ -105,8 +106,7 @@ async fn write(cluster: &mut RawCluster, client: &FleetClient, written: &Mutex<V
         let request = request.clone();
         async move { BackupClient::new(channel).commit_point(request).await }
     });
-    // The fleet is never away for long, and nobody else writes for this cluster: no refusal is
-    // right.
+    // Outages are short and this is the cluster's only writer, so any error is a bug.
     let point = answer.await.unwrap_or_else(|error| {
         panic!("a canary of {} was refused: {}: {error}", cluster.name, error.code())
     });
@@ -115,7 +115,7 @@ async fn write(cluster: &mut RawCluster, client: &FleetClient, written: &Mutex<V
     cluster.head = Some(point);
 }
 
-/// Acknowledged writes that the fleet does not have, or not where it said.
+/// Reports acknowledged writes that the coordinators have lost, or store at a different log index.
 pub(super) async fn lost(fleet: &Fleet, canaries: &[Canary]) -> Vec<String> {
     let viewer = fleet.operator(Role::Viewer);
     let mut wrong = Vec::new();

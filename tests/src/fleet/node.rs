@@ -1,4 +1,4 @@
-//! One coordinator process with its config, data directory and log.
+//! A coordinator process in a test fleet, with its config, data directory and log.
 
 use std::fmt::Write as _;
 use std::path::{Path, PathBuf};
@@ -16,15 +16,14 @@ use crate::netns::Net;
 use crate::ports::Port;
 use crate::process::Process;
 
-/// A coordinator, running or not.
+/// A coordinator, running or stopped.
 pub struct Node {
-    /// Its node id.
     pub id: u64,
     directory: PathBuf,
     data: PathBuf,
     port: Port,
     metrics_port: Port,
-    /// IP address, and the namespace that has it where it is not this one.
+    /// The IP address, and its network namespace if that differs from the test's.
     host: (String, Option<String>),
     program: PathBuf,
     environment: Vec<(&'static str, String)>,
@@ -55,66 +54,62 @@ impl Node {
         }
     }
 
-    /// `host:port` of its gRPC.
+    /// Returns the gRPC address as `host:port`.
     #[must_use]
     pub fn address(&self) -> String {
         format!("{}:{}", self.host.0, self.port.number())
     }
 
-    /// `host:port` of its metrics.
+    /// Returns the metrics address as `host:port`.
     #[must_use]
     pub fn metrics_address(&self) -> String {
         format!("{}:{}", self.host.0, self.metrics_port.number())
     }
 
-    /// Where its config, log and data are.
+    /// Returns the directory that contains the node's config, log and data.
     #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
-    /// Says that it has moved to another port, as its config says already, or will.
+    /// Records that the node uses a different port. The config must be changed separately.
     pub fn moved_to(&mut self, port: Port) {
         self.port = port;
     }
 
-    /// Has it run another build of the product from its next start on.
+    /// Sets the build of the product to run from the next start.
     pub fn run_by(&mut self, program: &Path) {
         program.clone_into(&mut self.program);
     }
 
-    /// Has its clock be so many hours ahead from its next start on.
+    /// Sets the node's clock `hours` ahead from the next start.
     pub fn set_clock_ahead(&mut self, hours: u64) {
         self.environment = crate::skip::clock_ahead(hours);
     }
 
-    /// Has its clock be so many hours behind from its next start on; 0: right again.
+    /// Sets the node's clock `hours` behind from the next start. Zero restores the correct time.
     pub fn set_clock_behind(&mut self, hours: u64) {
         self.environment = if hours == 0 { Vec::new() } else { crate::skip::clock_behind(hours) };
     }
 
-    /// Its process id.
-    ///
-    /// # Panics
-    /// When it does not run.
+    /// Returns the process ID. Panics if the node is not running.
     #[must_use]
     pub fn process_id(&self) -> u32 {
         self.process.as_ref().expect("it runs").id()
     }
 
-    /// Its data directory.
+    /// Returns the data directory.
     #[must_use]
     pub fn data(&self) -> &Path {
         &self.data
     }
 
-    /// Its config file.
+    /// Returns the path of the config file.
     #[must_use]
     pub fn config(&self) -> PathBuf {
         self.directory.join("coordinator.toml")
     }
 
-    /// Its log.
     #[must_use]
     pub fn log(&self) -> Log {
         Log::at(&self.log_path())
@@ -165,29 +160,27 @@ impl Node {
         std::fs::write(self.config(), text).expect("a file can be made");
     }
 
-    /// Changes the text of its config file.
-    ///
-    /// # Panics
-    /// When `from` does not stand in it.
+    /// Replaces the first occurrence of `from` in the config file. Panics if there is none.
     pub fn edit_config(&self, from: &str, to: &str) {
         let text = std::fs::read_to_string(self.config()).expect("the config can be read");
         assert!(text.contains(from), "{from:?} is not in {}", self.config().display());
         std::fs::write(self.config(), text.replacen(from, to, 1)).expect("a file can be made");
     }
 
-    /// Has the node keep its data elsewhere from the next start on.
+    /// Changes the data directory from the next start.
     pub fn move_data(&mut self, to: &Path) {
         self.edit_config("data_dir = \"data\"", &format!("data_dir = \"{}\"", to.display()));
         self.data = to.to_owned();
     }
 
-    /// The command that runs it.
+    /// Builds the command that runs the coordinator.
     #[must_use]
     pub fn command(&self) -> Command {
         let mut command = match &self.host.1 {
             None => Command::new(&self.program),
             Some(namespace) => {
-                // It becomes what it runs, so that signals reach the coordinator.
+                // `ip netns exec` replaces itself with the program, so signals reach the
+                // coordinator.
                 let mut command = Command::new("ip");
                 command.args(["netns", "exec", namespace]).arg(&self.program);
                 command
@@ -202,31 +195,25 @@ impl Node {
         command
     }
 
-    /// Starts it; does not wait until it serves.
-    ///
-    /// # Panics
-    /// When it runs already.
+    /// Starts the node without waiting until it serves requests. Panics if it is already running.
     pub fn start(&mut self) {
         assert!(self.process.is_none(), "node {} runs already", self.id);
         let name = format!("coordinator-{}", self.id);
         self.process = Some(Process::start(&name, &mut self.command(), &self.log_path()));
     }
 
-    /// Whether it was started and not ended by the test.
+    /// Returns whether the test has started the node and not yet stopped it.
     #[must_use]
     pub const fn runs(&self) -> bool {
         self.process.is_some()
     }
 
-    /// How it ended by itself, if it has.
+    /// Returns the exit status if the process has exited on its own.
     pub fn ended(&mut self) -> Option<ExitStatus> {
         self.process.as_mut().and_then(Process::ended)
     }
 
-    /// Fails the test if it has ended by itself.
-    ///
-    /// # Panics
-    /// When it has.
+    /// Fails the test if the process has exited on its own.
     pub fn require_running(&mut self) {
         let log = self.log();
         if let Some(status) = self.ended() {
@@ -238,15 +225,12 @@ impl Node {
         self.process.take().unwrap_or_else(|| panic!("node {} does not run", self.id))
     }
 
-    /// SIGKILL.
-    ///
-    /// # Panics
-    /// When it does not run.
+    /// Kills the node with SIGKILL. Panics if it is not running.
     pub fn kill(&mut self) {
         self.take().kill();
     }
 
-    /// Lets go of a process that has ended by itself.
+    /// Releases the handle of a process that has exited on its own.
     pub fn forget(&mut self) {
         drop(self.process.take());
     }
@@ -255,47 +239,37 @@ impl Node {
         drop(self.process.take());
     }
 
-    /// SIGTERM; how it ended.
-    ///
-    /// # Panics
-    /// When it does not run, or does not end.
+    /// Stops the node with SIGTERM and returns its exit status. Panics if it is not running or does
+    /// not exit.
     pub async fn stop(&mut self) -> ExitStatus {
         self.take().stop().await
     }
 
-    /// Waits until it ends by itself, and gives how.
-    ///
-    /// # Panics
-    /// When it does not.
+    /// Waits for the process to exit on its own, and returns its status. Panics on a timeout.
     pub async fn wait_end(&mut self) -> ExitStatus {
         self.take().wait(crate::wait::PATIENCE).await
     }
 
-    /// SIGSTOP: it is there, and silent.
-    ///
-    /// # Panics
-    /// When it does not run.
+    /// Pauses the node with SIGSTOP, so that it exists but does not respond. Panics if it is not
+    /// running.
     pub fn pause(&mut self) {
         self.process.as_mut().expect("it runs").signal(Signal::STOP);
     }
 
-    /// SIGCONT.
-    ///
-    /// # Panics
-    /// When it does not run.
+    /// Resumes the node with SIGCONT. Panics if it is not running.
     pub fn resume(&mut self) {
         self.process.as_mut().expect("it runs").signal(Signal::CONT);
     }
 
-    /// The path of a stored bundle.
+    /// Returns the path of a stored bundle.
     #[must_use]
     pub fn bundle_path(&self, id: BundleId) -> PathBuf {
         let name = id.to_string();
         self.data.join("bundles").join(&name[..2]).join(&name[2..4]).join(&name)
     }
 
-    /// Every file below the bundle directory that holds bytes of bundles, whole or partial, but
-    /// not what was quarantined.
+    /// Returns all complete and partial bundle files in the bundle directory, excluding quarantined
+    /// ones.
     #[must_use]
     pub fn bundle_files(&self) -> Vec<PathBuf> {
         walkdir::WalkDir::new(self.data.join("bundles"))
@@ -307,16 +281,14 @@ impl Node {
     }
 
     /// Flips one bit in the middle of a stored bundle.
-    ///
-    /// # Panics
-    /// When it is not there.
     pub fn flip_bit(&self, id: BundleId) {
         let path = self.bundle_path(id);
         let mut bytes = std::fs::read(&path)
             .unwrap_or_else(|error| panic!("cannot read {}: {error}", path.display()));
         let middle = bytes.len() / 2;
         bytes[middle] ^= 0x10;
-        // In place: the product's files may be read-only, but root and the owner can do it.
+        // Overwrite in place. The product's files may be read-only, but root and the owner can
+        // still change them.
         std::fs::write(&path, bytes)
             .unwrap_or_else(|error| panic!("cannot write {}: {error}", path.display()));
     }

@@ -1,4 +1,4 @@
-//! The checker, a small Go program around porcupine.
+//! Builds and runs the linearizability checker, a small Go program that wraps Porcupine.
 
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
@@ -6,24 +6,23 @@ use std::sync::OnceLock;
 
 use crate::binary::{strongroom, workspace};
 
-/// Longer than any good history takes by far: without commits that were surely not done it is milliseconds.
+/// Checker timeout in seconds. This is far more than a valid history needs: without commits that
+/// certainly failed, a check takes milliseconds.
 const SECONDS: &str = "60";
 
-/// What the checker says of a history.
+/// The checker's result for a history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Verdict {
-    /// One order of the calls explains all answers.
+    /// Some order of the calls explains all responses.
     Linearizable,
-    /// None does.
+    /// No order of the calls explains the responses.
     NotLinearizable,
-    /// None was found in time, which is no proof of anything and counts as a fault.
+    /// The checker timed out. This proves nothing and counts as a failure.
     NoAnswerInTime,
 }
 
-/// The checker's program, built once by each process: Go's own cache makes that cheap.
-///
-/// # Errors
-/// In words why it cannot be had here.
+/// Returns the path of the checker, or the reason why it cannot be built. Each process builds it
+/// once, which Go's build cache makes cheap.
 pub fn checker() -> Result<&'static Path, String> {
     static BUILT: OnceLock<Result<PathBuf, String>> = OnceLock::new();
     BUILT.get_or_init(build).as_deref().map_err(Clone::clone)
@@ -31,7 +30,7 @@ pub fn checker() -> Result<&'static Path, String> {
 
 fn build() -> Result<PathBuf, String> {
     let program = strongroom().with_file_name("histories-checker");
-    // Another process may build it, or run it, at this moment.
+    // Another process may be building or running the checker concurrently.
     let new = program.with_extension(std::process::id().to_string());
     let done = Command::new("go")
         .args(["build", "-trimpath", "-o"])
@@ -47,10 +46,9 @@ fn build() -> Result<PathBuf, String> {
     Ok(program)
 }
 
-/// Has a history checked; a picture of one that is not linearizable goes to `picture`.
+/// Checks a history file. If it is not linearizable, writes a visualization to `picture`.
 ///
-/// # Panics
-/// When the checker cannot be had, or cannot read the history.
+/// Panics if the checker cannot be built or cannot read the history.
 #[must_use]
 pub fn check(history: &Path, picture: Option<&Path>) -> Verdict {
     let done = Command::new(checker().expect("the checker can be built"))

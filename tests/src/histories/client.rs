@@ -1,5 +1,5 @@
-//! The clients: each reads and commits at random, through whichever node, and writes down what it
-//! was told.
+//! Clients for the linearizability tests. Each reads and commits at random through any node and
+//! records the responses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -18,14 +18,14 @@ use crate::client::Answer as _;
 use crate::fleet::Fleet;
 use crate::wait::until;
 
-/// Registers; each is checked for itself.
+/// Number of clusters. Each is a register that is checked independently.
 const CLUSTERS: usize = 3;
-/// Clients of each.
+/// Number of clients per cluster.
 const CLIENTS: usize = 4;
-/// Between two calls of a client: a fleet under test shares two cores.
+/// Delay between a client's calls, because the fleet under test shares two cores.
 const PACE: Duration = Duration::from_millis(20);
 
-/// All clients.
+/// The set of running clients.
 pub(super) struct Clients {
     registers: Vec<Arc<Register>>,
     tasks: Vec<JoinHandle<Vec<String>>>,
@@ -34,7 +34,7 @@ pub(super) struct Clients {
 }
 
 impl Clients {
-    /// Registers the clusters, notes how they begin, and lets the clients run.
+    /// Registers the clusters, records their initial state and starts the clients.
     pub(super) async fn begin(
         fleet: &Fleet,
         seed: u64,
@@ -73,8 +73,8 @@ impl Clients {
         clients
     }
 
-    /// Ends the clients. Then every cluster takes one more point, and every node has it; what is not
-    /// so, in words.
+    /// Stops the clients, then checks that every cluster accepts one more backup and that every
+    /// node serves reads. Returns the violations.
     pub(super) async fn end(self, fleet: &Fleet) -> Vec<String> {
         self.over.store(true, Ordering::Relaxed);
         let mut wrong = Vec::new();
@@ -84,7 +84,8 @@ impl Clients {
         for (at, register) in self.registers.iter().enumerate() {
             let head = register.raw.head.clone().expect("there is a first point");
             let mut client = Client::new(register, &self.history, at, 0, head);
-            // A commit follows what a read has found, which one without an answer may replace.
+            // The commit builds on the head that was just read, which an unanswered earlier commit
+            // may still replace.
             until("a point is taken after everything ended", async || {
                 let served = client.read(0).await && client.commit(true, true, false).await;
                 served.then_some(())
@@ -105,7 +106,7 @@ struct Client {
     number: usize,
     random: fastrand::Rng,
     reads: Reads,
-    /// The newest point that it was told of.
+    /// The newest backup that this client has seen.
     head: v1::Point,
     wrong: Vec<String>,
 }
@@ -137,7 +138,7 @@ impl Client {
             }
             50 => self.open().await,
             chance => {
-                // Now and then as an agent that was replaced and does not know.
+                // Occasionally act as an agent that does not know it has been replaced.
                 let is_old = chance == 51;
                 let (is_patient, is_new) = (self.random.u32(0..3) == 0, self.random.u32(0..4) == 0);
                 self.commit(is_patient, is_new, is_old).await;
@@ -161,7 +162,7 @@ impl Client {
         }
     }
 
-    /// Whether it was answered.
+    /// Reads the newest backup from a node. Returns whether the node responded.
     async fn read(&mut self, node: usize) -> bool {
         let request = v1::GetPointRequest {
             cluster_name: self.register.raw.name.clone(),
@@ -171,7 +172,7 @@ impl Client {
         let begun = self.history.now();
         let mut catalog = CatalogClient::new(self.register.nodes[node].clone());
         let answer = in_time(catalog.get_point(request)).await;
-        // One without an answer saw nothing and changed nothing.
+        // An unanswered read observed nothing and changed nothing, so it is not recorded.
         let Some(answer) = self.accept("a read", answer) else { return false };
         let point = answer.point.expect("a read answers with the point");
         let epoch = answer.cluster.expect("and with the cluster").epoch;
@@ -181,7 +182,7 @@ impl Client {
         true
     }
 
-    /// Becomes the active agent, as another instance of it.
+    /// Opens a session as a new agent instance, which becomes the active one.
     async fn open(&mut self) {
         let request = v1::OpenAgentSessionRequest {
             write_id: Some(self.register.patient.next_write_id()),
@@ -204,7 +205,7 @@ impl Client {
         self.history.note(call);
     }
 
-    /// Whether it was done.
+    /// Commits a backup. Returns whether the commit succeeded.
     async fn commit(&mut self, is_patient: bool, is_new: bool, is_old: bool) -> bool {
         let epoch = self.register.epoch.load(Ordering::Relaxed) - u64::from(is_old);
         let request = self.register.next(&self.head, epoch.max(1), is_new);
@@ -254,7 +255,7 @@ impl Client {
         is_done
     }
 
-    /// An answer, if there is one. Only what may be tried again is no wrong answer.
+    /// Returns the response, if any. Records a non-retryable error as a violation.
     fn accept<T>(&mut self, what: &str, answer: Result<T, ApiError>) -> Option<T> {
         match answer {
             Ok(answer) => Some(answer),
@@ -267,7 +268,7 @@ impl Client {
     }
 }
 
-/// One try. A node that says nothing is not waited for.
+/// Makes a single attempt, with a timeout in case the node does not respond.
 async fn in_time<T>(
     call: impl Future<Output = Result<tonic::Response<T>, tonic::Status>>,
 ) -> Result<T, ApiError> {

@@ -1,4 +1,5 @@
-//! What happens to the nodes, and when: drawn from the run's seed.
+//! Fault injection for the linearizability tests. The faults and their timing derive from the run's
+//! seed.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,22 +12,22 @@ use crate::fleet::{Fleet, NODES};
 use crate::netns::Net;
 use crate::wait::until;
 
-/// Something that happens to a node.
+/// A fault that is injected into a node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// SIGKILL, and started again.
+    /// The node is killed with SIGKILL and restarted.
     Killed,
-    /// SIGSTOP, and SIGCONT.
+    /// The node is paused with SIGSTOP and resumed with SIGCONT.
     Frozen,
-    /// It and the others hear nothing of each other.
+    /// The node is partitioned from its peers in both directions.
     CutOff,
-    /// It hears nothing of the others, and they hear it.
+    /// Packets from the peers to the node are dropped.
     Deaf,
-    /// The others hear nothing of it, and it hears them.
+    /// Packets from the node to its peers are dropped.
     Mute,
-    /// Cut off and back, again and again.
+    /// The node is repeatedly partitioned and reconnected.
     Flapping,
-    /// SIGKILL of all nodes.
+    /// All nodes are killed with SIGKILL.
     AllKilled,
 }
 
@@ -42,44 +43,44 @@ impl Fault {
     ];
 }
 
-/// One fault.
+/// One fault with its target and timing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Step {
-    /// How long all is well before it, in milliseconds.
+    /// Fault-free time before this step, in milliseconds.
     pub after_ms: u64,
-    /// What happens.
     pub fault: Fault,
-    /// To whom: 0 the leader, 1 and 2 the others.
+    /// The target: 0 for the leader, 1 or 2 for a follower.
     pub whom: usize,
-    /// How long, in milliseconds.
+    /// Duration of the fault, in milliseconds.
     pub for_ms: u64,
 }
 
 /// The faults of a run.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Plan {
-    /// One after the other.
+    /// Steps in execution order.
     pub steps: [Step; 3],
 }
 
 impl Plan {
-    /// The plan of a seed.
+    /// Generates the plan for a seed.
     #[must_use]
     pub fn draw(seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let steps = std::array::from_fn(|_| Step {
             after_ms: random.u64(50..300),
             fault: Fault::ALL[random.usize(0..Fault::ALL.len())],
-            // The leader most of the time.
+            // Biased toward the leader.
             whom: random.usize(0..6) % 4 % 3,
-            // From unnoticed to well past an election, which takes up to 1.2 s here.
+            // Ranges from too short to notice to well past an election, which takes up to 1.2 s
+            // here.
             for_ms: random.u64(200..1400),
         });
         Self { steps }
     }
 }
 
-/// Has faults happen, and counts leaders.
+/// Injects faults and counts leader changes.
 pub(super) struct Faults {
     net: Arc<Net>,
     led: Vec<u64>,
@@ -90,12 +91,12 @@ impl Faults {
         Self { net: net.clone(), led: Vec::new() }
     }
 
-    /// How often the leader had changed when a fault began.
+    /// Returns the number of leader changes, sampled at the start of each fault.
     pub(super) fn leaders(&self) -> usize {
         self.led.windows(2).filter(|pair| pair[0] != pair[1]).count()
     }
 
-    /// One fault from its beginning to its end.
+    /// Injects one fault and then reverts it.
     pub(super) async fn happen(&mut self, fleet: &mut Fleet, step: Step) {
         tokio::time::sleep(Duration::from_millis(step.after_ms)).await;
         let leader = leader(fleet).await;
@@ -145,7 +146,7 @@ impl Faults {
     }
 }
 
-/// Who leads, by the word of any two nodes: a third may have missed it.
+/// Returns the leader that any two nodes agree on. The third node may have missed the election.
 async fn leader(fleet: &Fleet) -> u64 {
     let viewer: Party = fleet.operator(Role::Viewer);
     until("two nodes agree on a leader", async || {

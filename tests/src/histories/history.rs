@@ -1,4 +1,4 @@
-//! What clients saw, call by call, in the form that the checker reads.
+//! Records the clients' calls and responses in the checker's input format.
 
 use std::path::Path;
 use std::sync::{Mutex, MutexGuard, PoisonError};
@@ -6,56 +6,54 @@ use std::time::Instant;
 
 use serde_json::json;
 
-/// What a client asked for.
+/// The operation that a client requested.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Kind {
-    /// Nothing: this is how the register was when the history began.
+    /// Not a real call: the register's state at the start of the history.
     Start,
-    /// The cluster's newest point.
+    /// Reads the cluster's newest backup.
     Read,
-    /// To be the active agent, by a new epoch.
+    /// Becomes the active agent, with a new epoch.
     Open,
-    /// A new point after the one it knows.
+    /// Commits a backup that follows the last one known to the client.
     Commit,
 }
 
-/// What came of it.
+/// Outcome of a call.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Answer {
-    /// It was done.
+    /// The call succeeded.
     Done,
-    /// Refused: not the next point.
+    /// Rejected because the backup does not follow the current head.
     StaleHead,
-    /// Refused: another agent is active.
+    /// Rejected because another agent is active.
     StaleEpoch,
-    /// Nobody knows whether it was done, or will be.
+    /// The call may have taken effect, or may still do so.
     Unknown,
 }
 
-/// One call.
+/// One recorded call.
 #[derive(Debug, Clone)]
 pub struct Call {
-    /// The register.
+    /// Name of the cluster, which identifies the register.
     pub cluster: String,
-    /// Who called.
+    /// Number of the calling client.
     pub client: usize,
-    /// Nanoseconds since the history began.
+    /// Time of the request, in nanoseconds since the history began.
     pub begun: u64,
-    /// The same of the answer; 0: there was none.
+    /// Time of the response, in nanoseconds since the history began, or 0 if there was none.
     pub ended: u64,
-    /// What was asked.
     pub kind: Kind,
-    /// What came of it.
     pub answer: Answer,
-    /// Epoch of whoever commits, or that was opened.
+    /// Epoch of the committing agent, or the epoch that was opened.
     pub epoch: u64,
-    /// Number of the new point, or of the one found.
+    /// Sequence number of the backup that was committed or read.
     pub sequence: u64,
-    /// Its manifest.
+    /// ID of the backup's manifest.
     pub manifest: String,
-    /// When it was taken, which is another time for every point.
+    /// The backup's timestamp, which is unique per backup.
     pub mark: u64,
-    /// Manifest of the point that the new one follows.
+    /// Manifest ID of the new backup's parent.
     pub parent: String,
 }
 
@@ -83,16 +81,13 @@ impl Call {
     }
 }
 
-/// Writes calls as the checker reads them.
-///
-/// # Panics
-/// When the file cannot be made.
+/// Writes calls to a file in the checker's input format.
 pub fn write(calls: &[Call], to: &Path) {
     let lines: Vec<String> = calls.iter().map(Call::line).collect();
     std::fs::write(to, lines.join("\n")).expect("a history can be written");
 }
 
-/// The calls of all clients so far.
+/// The calls recorded so far by all clients.
 pub(super) struct History {
     began: Instant,
     calls: Mutex<Vec<Call>>,
@@ -103,7 +98,7 @@ impl History {
         Self { began: Instant::now(), calls: Mutex::default() }
     }
 
-    /// Nanoseconds since it began; never 0.
+    /// Returns the nanoseconds since the history began. Never returns 0.
     pub(super) fn now(&self) -> u64 {
         u64::try_from(self.began.elapsed().as_nanos()).expect("less than centuries").max(1)
     }

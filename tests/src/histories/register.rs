@@ -1,4 +1,5 @@
-//! One cluster as a register: its head is read, and replaced by who knows it.
+//! Models a cluster as a compare-and-swap register: clients read its newest backup, and can replace
+//! it only if they know the current one.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -16,9 +17,9 @@ use crate::fleet::Fleet;
 use crate::raw::RawCluster;
 use crate::sealed::{Content, Parent, PointFiles};
 
-/// Longer than an answer takes of a fleet that is well, shorter than an election.
+/// Longer than a healthy fleet takes to respond, but shorter than an election.
 pub(crate) const PATIENCE: Duration = Duration::from_millis(400);
-/// Of a client that tries again, with the same write each time.
+/// Policy of the retrying client, which resends the same write.
 pub(super) const POLICY: RetryPolicy = RetryPolicy {
     call_timeout: PATIENCE,
     total_timeout: Duration::from_secs(2),
@@ -26,14 +27,14 @@ pub(super) const POLICY: RetryPolicy = RetryPolicy {
     delay_max: Duration::from_millis(100),
 };
 
-/// A cluster with everything that its agents share.
+/// A cluster and the state that its simulated agents share.
 pub(crate) struct Register {
     pub(crate) raw: RawCluster,
-    /// To each node, without retries.
+    /// One channel per node, without retries.
     pub(crate) nodes: Vec<Channel>,
-    /// To all of them, with retries.
+    /// A client for all nodes, with retries.
     pub(crate) patient: Arc<FleetClient>,
-    /// The newest epoch that anybody was told.
+    /// The highest epoch that any client has seen.
     pub(crate) epoch: AtomicU64,
     fleet: FleetId,
     recovery: bundle::RecoveryPublic,
@@ -41,7 +42,7 @@ pub(crate) struct Register {
 }
 
 impl Register {
-    /// Registers a cluster and commits its first point. `policy`: of the patient client.
+    /// Registers a cluster and commits its first backup. `policy` configures the retrying client.
     pub(crate) async fn create(fleet: &Fleet, name: &str, policy: RetryPolicy) -> Self {
         let mut raw = RawCluster::register(fleet, name).await;
         raw.backup(&fleet.address(1), &[Content::file("a", b"first")]).await;
@@ -61,7 +62,8 @@ impl Register {
         }
     }
 
-    /// The next point after `head`: unchanged, or new content that comes with the commit.
+    /// Builds the commit request for the backup after `head`. The backup is either unchanged or
+    /// carries new content inline.
     pub(crate) fn next(
         &self,
         head: &v1::Point,
@@ -72,7 +74,7 @@ impl Register {
         let parent =
             Parent { manifest: id(&head.manifest_id), key_bundle: id(&head.key_bundle_id) };
         let sequence = Sequence::new(head.sequence + 1);
-        // Another time for each, which tells a point from all others.
+        // A unique timestamp distinguishes each backup from all others.
         let taken_ms = self.taken.fetch_add(1, Ordering::Relaxed) + 1;
         let taken = proto_types::LogTime::from_millis(taken_ms);
         let content = if is_new {

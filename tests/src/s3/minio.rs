@@ -1,5 +1,5 @@
-//! A MinIO, as a process of its own, set up by its own client. Nothing of either is part of this project:
-//! `tests/peers/servers` installs them.
+//! Runs MinIO as a separate process and configures it with its own client. Neither program is part
+//! of this project. `tests/peers/servers` installs both.
 
 use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
@@ -14,26 +14,25 @@ use crate::ports::Port;
 const VERSION: &str = "2025.01.20.14.49.07";
 const START_MAX: Duration = Duration::from_secs(60);
 
-/// Where the program of the server is; its client `mc` lies beside it.
-///
-/// # Errors
-/// In words what to do where it is not.
+/// Returns the path of the server binary, which is next to the `mc` client. The error explains how
+/// to install it.
 pub fn program() -> Result<PathBuf, String> {
     peers::server("minio", VERSION)
 }
 
-/// The process; ends when it is dropped.
+/// A MinIO process. It is killed on drop.
 pub(super) struct Minio {
     port: Port,
     console: Port,
     process: Child,
     client: PathBuf,
-    /// For the client's files.
+    /// Config directory of the client.
     directory: PathBuf,
 }
 
 impl Minio {
-    /// Starts it below a directory, with one bucket: that has Object Lock, and keeps every version for a day.
+    /// Starts MinIO under `directory` with one bucket, which has Object Lock and retains every
+    /// version for a day.
     pub(super) fn start(program: &Path, directory: &Path) -> Self {
         let (port, console) = (Port::reserve(), Port::reserve());
         let mut command = peers::tied(program);
@@ -63,17 +62,17 @@ impl Minio {
         minio
     }
 
-    /// `host:port`.
+    /// Returns the API address as `host:port`.
     pub(super) fn address(&self) -> String {
         self.port.address()
     }
 
-    /// `host:port` of the web console.
+    /// Returns the web console's address as `host:port`.
     pub(super) fn console_address(&self) -> String {
         self.console.address()
     }
 
-    /// Runs its client, to which the server is `store`, and gives what that prints.
+    /// Runs `mc` with this server under the alias `store`, and returns its output.
     pub(super) fn client(&self, arguments: &[&str]) -> String {
         let done = Command::new(&self.client)
             .args(["--json", "--config-dir"])
@@ -86,7 +85,7 @@ impl Minio {
         String::from_utf8_lossy(&done.stdout).into_owned()
     }
 
-    /// Makes an account, or gives it another policy.
+    /// Creates an account or replaces its policy.
     pub(super) fn allow(&self, key: &str, policy: &Value, is_new: bool) {
         let file = self.directory.join("policy.json");
         std::fs::write(&file, policy.to_string()).expect("a file can be made");

@@ -1,15 +1,16 @@
-//! The objects of the server, past what it does with requests: its files, or asked of it itself.
+//! Direct access to the S3 server's objects that bypasses fault injection, through either its files
+//! or the backend's API.
 
 use std::path::PathBuf;
 
 use storage::bucket::{Bucket, BucketSettings, Put};
 use tokio::runtime::Builder;
 
-/// Where they are.
+/// How the objects are accessed.
 pub(super) enum Objects {
-    /// Each is a file of this directory.
+    /// Each object is a file in this directory.
     Files(PathBuf),
-    /// Only the server knows.
+    /// The objects are only accessible through the backend's API.
     Asked(Box<BucketSettings>),
 }
 
@@ -70,7 +71,8 @@ impl Objects {
     }
 }
 
-/// On a thread of its own: the caller's may belong to a runtime, and must not wait.
+/// Runs `work` on a separate thread, because the caller's thread may belong to an async runtime and
+/// cannot block on another.
 fn ask<T: Send>(settings: &BucketSettings, work: impl FnOnce(&Bucket) -> T + Send) -> T {
     std::thread::scope(|scope| {
         let asking = scope.spawn(|| {

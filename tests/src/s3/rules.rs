@@ -1,5 +1,5 @@
-//! What providers do and `s3s-fs` does not: accounts with rights, Object Lock, limits, and requests that go
-//! wrong once. Status codes and error codes are those of S3's reference.
+//! Emulates provider behavior that `s3s-fs` lacks: account policies, Object Lock, limits, and
+//! one-off request failures. Status codes and error codes follow the S3 API reference.
 
 use std::collections::BTreeMap;
 use std::convert::Infallible;
@@ -16,7 +16,7 @@ use s3s::service::S3Service;
 use s3s::{Body, HttpError};
 use serde_json::Value;
 
-/// What a request asks for.
+/// The S3 operation of a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Ask {
     /// `HeadObject`.
@@ -41,41 +41,42 @@ pub enum Ask {
     Delete,
 }
 
-/// What goes wrong with one request.
+/// A fault that affects one request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Fault {
-    /// Nothing is done and nothing is said.
+    /// The request is not executed and gets no response.
     Silent,
-    /// It is done, and nothing is said.
+    /// The request is executed but gets no response.
     Unanswered,
-    /// The head of the answer comes, and no more.
+    /// The response headers arrive, but the body never does.
     Stalled,
-    /// It is done after so long.
+    /// The request is executed after this delay.
     Slow(Duration),
-    /// 409: another request was at this name. Nothing is done.
+    /// The request is not executed and fails with 409, as if it had raced with another request for
+    /// the same key.
     Conflict,
 }
 
-/// How the server treats requests from now on, and what it was asked.
+/// The server's current emulation settings and its request log.
 #[derive(Debug, Default)]
 pub struct Rules {
-    /// Object Lock with a default retention: no write without a checksum.
+    /// Rejects writes without a checksum, as Object Lock with a default retention does.
     pub wants_checksums: bool,
-    /// A store that speaks S3 and refuses the headers of checksums.
+    /// Rejects checksum headers, as some S3-compatible stores do.
     pub knows_no_checksums: bool,
     /// Rejects `DeleteObjects`, as Alibaba OSS and Google's S3 interface do.
     pub lacks_bulk_delete: bool,
-    /// Longer objects are not copied within the store.
+    /// Maximum size of an object for a server-side copy.
     pub copy_bytes_max: Option<u64>,
-    /// The highest number of a part.
+    /// Highest allowed part number.
     pub parts_max: Option<u64>,
-    /// Nothing is written whose name has this in it, as where a quota is reached.
+    /// Rejects writes to keys that contain this string, as if a quota were exceeded.
     pub no_room_for: Option<&'static str>,
-    /// Each meets the next request of its kind.
+    /// One-off faults. Each applies to the next request for its operation.
     pub once: Vec<(Ask, Fault)>,
-    /// All requests so far.
+    /// All requests received so far.
     pub asked: Vec<Ask>,
-    /// The policies of accounts, by access key; who has none may do everything.
+    /// Account policies by access key. An account without a policy has full access.
     pub(super) policies: BTreeMap<String, Value>,
 }
 
@@ -83,7 +84,7 @@ type Refusal = (StatusCode, &'static str, &'static str);
 
 const DENIED: Refusal = (StatusCode::FORBIDDEN, "AccessDenied", "Access Denied");
 
-/// `s3s-fs` behind the rules.
+/// The `s3s-fs` service wrapped in the emulated rules.
 #[derive(Clone)]
 pub(super) struct Ruled {
     pub(super) service: S3Service,
@@ -132,7 +133,7 @@ impl Ask {
     }
 }
 
-/// The statement of a policy that gives a right; resources are not looked at.
+/// Returns the policy statement that allows an operation. Resources are ignored.
 fn statement(policy: &Value, ask: Ask) -> Option<&Value> {
     let gives = |actions: &Vec<Value>| actions.iter().any(|action| action == ask.right());
     policy["Statement"].as_array()?.iter().find(|one| one["Action"].as_array().is_some_and(gives))
@@ -149,7 +150,8 @@ impl Ruled {
         let signed = header(request, "authorization").unwrap_or_default();
         let policy = rules.policies.iter().find(|(key, _)| signed.contains(&format!("={key}/")));
         if let Some((_, policy)) = policy {
-            // That a name is free is told only to who may list all.
+            // S3 reveals that a key does not exist only to callers with unconditional list
+            // permission.
             let lists_all = statement(policy, Ask::List).is_some_and(|s| s["Condition"].is_null());
             let is_free = matches!(ask, Ask::Look | Ask::Read) && self.length(path).is_none();
             if statement(policy, ask).is_none() || (is_free && !lists_all) {
@@ -202,7 +204,8 @@ impl Ruled {
             _ => {}
         }
         if let Some((status, code, text)) = refusal {
-            // Else the connection breaks under who still sends.
+            // Drain the body. Otherwise the connection would break while the client is still
+            // sending.
             let _ = request.into_body().collect().await;
             let text = format!("<Error><Code>{code}</Code><Message>{text}</Message></Error>");
             let mut answer = Response::new(Body::from(text));

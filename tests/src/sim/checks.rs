@@ -1,5 +1,5 @@
-//! Checkers of the invariants (`docs/ARCHITECTURE.md`), one function each, called with every state
-//! that any coordinator applies, or with what is on the disks after a step.
+//! Invariant checks for the simulation (`docs/ARCHITECTURE.md`), one function per invariant. They
+//! run on every state that a coordinator applies, or on the disk contents after a step.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,17 +17,16 @@ use super::retention::{
 };
 use super::rollback;
 
-/// States kept to be compared with what slower coordinators apply.
+/// Number of states kept for comparison with those that lagging coordinators apply.
 const STATES_KEPT: usize = 3000;
 
-/// A state that somebody applied.
+/// A state that a coordinator has applied.
 #[derive(Clone)]
 pub struct Applied {
-    /// The state.
     pub state: State,
-    /// The last entry in it.
+    /// Index of the last applied entry.
     pub index: LogIndex,
-    /// The voters then.
+    /// The voters at that index.
     pub voters: Voters,
 }
 
@@ -36,15 +35,15 @@ struct Inner {
     by_index: BTreeMap<LogIndex, (NodeId, State)>,
     newest: Option<Applied>,
     by_node: BTreeMap<NodeId, Applied>,
-    /// Points as they were committed: wraps may be replaced.
+    /// Backups as first committed. Only their wrapped keys may be replaced later.
     points: BTreeMap<(ClusterId, Sequence), PointRow>,
     checked: u64,
     pruned: u64,
-    /// Set once a majority is rolled back: the nodes that were not.
+    /// The nodes that were not rolled back. Set once a majority is rolled back.
     intact: Option<BTreeSet<NodeId>>,
 }
 
-/// Looks at all that is applied. Clones are the same.
+/// Checks every applied state. Clones share their state.
 #[derive(Clone)]
 pub struct Checks {
     inner: Arc<Mutex<Inner>>,
@@ -53,7 +52,6 @@ pub struct Checks {
 }
 
 impl Checks {
-    /// Nothing was applied yet.
     #[must_use]
     pub fn new(oracle: Oracle, policy: Option<RetentionPolicy>) -> Self {
         Self { inner: Arc::default(), oracle, policy }
@@ -63,36 +61,36 @@ impl Checks {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The newest state that any coordinator has applied.
+    /// Returns the newest state that any coordinator has applied.
     #[must_use]
     pub fn newest(&self) -> Option<Applied> {
         self.lock().newest.clone()
     }
 
-    /// What a coordinator has applied since it was started.
+    /// Returns the last state that a coordinator has applied since it started.
     #[must_use]
     pub fn of(&self, node: NodeId) -> Option<Applied> {
         self.lock().by_node.get(&node).cloned()
     }
 
-    /// Forgets what a process had applied that is no more.
+    /// Forgets the applied state of a process that has exited.
     pub fn ended(&self, node: NodeId) {
         self.lock().by_node.remove(&node);
     }
 
-    /// States looked at.
+    /// Returns the number of states checked.
     #[must_use]
     pub fn count(&self) -> u64 {
         self.lock().checked
     }
 
-    /// Backups that were pruned.
+    /// Returns the number of pruned backups.
     #[must_use]
     pub fn pruned(&self) -> u64 {
         self.lock().pruned
     }
 
-    /// Whether a backup was in an applied state and is gone from the newest.
+    /// Returns whether a backup was in an applied state and is gone from the newest one.
     #[must_use]
     pub fn was_pruned(&self, cluster: &str, sequence: u64) -> bool {
         let inner = self.lock();
@@ -110,13 +108,13 @@ impl Checks {
         self.lock().intact = Some(intact.iter().map(|id| NodeId::new((*id).into())).collect());
     }
 
-    /// Whether a second history is allowed.
+    /// Returns whether a second history is allowed.
     #[must_use]
     pub fn is_forked(&self) -> bool {
         self.lock().intact.is_some()
     }
 
-    /// The eye on one coordinator.
+    /// Returns the callback that checks each state that a coordinator applies.
     #[must_use]
     pub fn witness(&self, node: NodeId) -> Witness {
         let checks = self.clone();
@@ -205,7 +203,7 @@ fn invariant_b3_points_never_change(
     state: &State,
 ) -> Option<String> {
     for cluster in state.clusters() {
-        // From the newest on: older ones were looked at when they were new.
+        // Check only the newest backups. Older ones were checked when they were new.
         for point in state.points(&cluster.id).rev().take(8) {
             let place = (point.cluster, point.sequence);
             let Some(was) = known.get(&place) else {
@@ -255,15 +253,17 @@ fn invariant_k3_points_name_their_predecessor(
     })
 }
 
-/// The file of a bundle on a coordinator.
+/// Returns the path of a bundle on a coordinator's disk.
 #[must_use]
 pub fn bundle_path(id: BundleId) -> std::path::PathBuf {
     let name = id.to_string();
     ["/data/bundles", &name[..2], &name[2..4], &name].iter().collect()
 }
 
-/// Every bundle that a point needs is on a majority of the voters' disks, whole, or in the bucket. `excused` are copies that
-/// the simulation itself has damaged. Also what B2 forbids shows here: a bundle deleted while needed.
+/// Checks that every bundle that a backup needs is intact on a quorum of the voters' disks, or in
+/// the bucket. `excused` lists the copies that the simulation has damaged.
+///
+/// This also detects violations of B2, where a bundle is deleted while still needed.
 #[must_use]
 pub fn invariant_b1_needed_bundles_are_on_a_majority(
     applied: &Applied,
@@ -289,7 +289,7 @@ pub fn invariant_b1_needed_bundles_are_on_a_majority(
                 })
         };
         let count = voters.iter().filter(has).count();
-        // Counted here: the product's own count may be what is wrong.
+        // Compute the quorum here, because the product's own computation may be wrong.
         (count <= voters.len() / 2).then(|| {
             format!(
                 "invariant_b1: bundle {} is on {count} of {} voters, and {} points need it",
@@ -301,7 +301,7 @@ pub fn invariant_b1_needed_bundles_are_on_a_majority(
     })
 }
 
-/// No file of a coordinator holds what only the holder of a key may read.
+/// Checks that no file on a coordinator contains plaintext.
 #[must_use]
 pub fn invariant_k1_no_coordinator_has_plaintext(node: NodeId, disk: &SimDisk) -> Option<String> {
     let mark = super::workload::MARK.as_bytes();
@@ -312,7 +312,7 @@ pub fn invariant_k1_no_coordinator_has_plaintext(node: NodeId, disk: &SimDisk) -
     })
 }
 
-/// Neither does an object.
+/// Checks that no object in the bucket contains plaintext.
 #[must_use]
 pub fn invariant_k1_no_object_has_plaintext(objects: &Objects) -> Option<String> {
     let found = objects.find(super::workload::MARK.as_bytes())?;

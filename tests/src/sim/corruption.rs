@@ -38,7 +38,8 @@ pub fn corrupt_new_bundles(world: &mut World) {
                         .fail(format!("invariant_b5: {name} has no restorable backup left"));
                 }
             } else if world.now < corrupt_until
-                // In the step of its commit: no verification can detect later damage in time.
+                // Corrupt the bundle in the step that commits it, because no verification could
+                // detect later damage in time.
                 && let Some(bundle) = new_bundle(&seen.state, &newest.state, cluster.id)
             {
                 corrupt(world, bundle);
@@ -56,8 +57,8 @@ pub fn corrupt_new_bundles(world: &mut World) {
     wait_until(world, "backups could not be restored in time", |world| world.desk.is_idle());
 }
 
-/// The largest bundle that the cluster's newest backup has just uploaded. Bundles in the Raft log
-/// are skipped, because the log is another copy.
+/// Returns the largest bundle that the cluster's newest backup has just uploaded. Bundles in the
+/// Raft log are skipped, because the log is another copy.
 fn new_bundle(before: &State, after: &State, cluster: ClusterId) -> Option<BundleId> {
     let bundles = after.bundles_of(after.newest_point(&cluster)?);
     let uploaded = bundles.filter(|(id, row)| !row.in_log && before.bundle(id).is_none());
@@ -75,7 +76,7 @@ fn corrupt(world: &mut World, bundle: BundleId) {
     }
 }
 
-/// The number of the cluster's newest backup that the corruption does not affect.
+/// Returns the sequence number of the cluster's newest backup that the corruption does not affect.
 fn restorable(world: &World, state: &State, cluster: ClusterId, bundle: BundleId) -> Option<u64> {
     // A copy that was still arriving, or a new upload, may have repaired it.
     let copies = world.members.values().filter_map(|it| it.disk.content(&bundle_path(bundle)).ok());

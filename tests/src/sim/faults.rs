@@ -1,5 +1,7 @@
-//! What goes wrong in a simulation, and when: chosen by the seed, one thing after the other and several at
-//! a time. Everything can be survived: no fault takes away the last good copy of anything acknowledged.
+//! Fault injection for the simulation. The seed determines the faults and their timing, and faults
+//! can overlap.
+//!
+//! All faults are survivable: none destroys the last intact copy of acknowledged data.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
@@ -11,7 +13,7 @@ use super::net::{HostId, Weather};
 use super::operator::{Done, Order};
 use super::world::{MEMBERS_MAX, World};
 
-/// Something that ends or follows later.
+/// A scheduled action that starts, continues or reverts a fault.
 #[derive(Debug, Clone)]
 enum Later {
     Cut { from: HostId, to: HostId, is_cut: bool },
@@ -23,13 +25,13 @@ enum Later {
     Objects,
 }
 
-/// Causes faults, and takes them back.
+/// Injects faults and reverts them.
 #[derive(Default)]
 pub struct Faults {
     later: BTreeMap<(u64, u64), Later>,
     planned: u64,
     next_at: u64,
-    /// How often each kind was caused.
+    /// Number of injected faults by kind.
     pub counts: BTreeMap<&'static str, u64>,
     is_changing: bool,
 }
@@ -40,7 +42,7 @@ impl Faults {
         self.later.insert((at, self.planned), what);
     }
 
-    /// Does what is due.
+    /// Runs the scheduled actions that are due, and injects the next fault if it is time.
     pub fn step(&mut self, world: &mut World) {
         while let Some(entry) = self.later.first_entry().filter(|e| e.key().0 <= world.now) {
             let what = entry.remove();
@@ -52,7 +54,7 @@ impl Faults {
         }
     }
 
-    /// Takes back all that can be.
+    /// Reverts all faults that can be reverted.
     pub fn end(&mut self, world: &mut World) {
         for what in std::mem::take(&mut self.later).into_values() {
             if !matches!(what, Later::Cut { is_cut: true, .. }) {
@@ -63,7 +65,7 @@ impl Faults {
         world.network.set_weather(Weather::FAIR);
         for member in world.members.values_mut() {
             member.disk.clear_faults();
-            // Of a power cut whose process was killed before it came.
+            // Cancel any pending power cut whose process was killed first.
             member.disk.fail_from(u64::MAX);
             member.starts_at = member.starts_at.map(|at| at.min(world.now));
         }
@@ -129,7 +131,7 @@ impl Faults {
                 "crash"
             }
             4..=6 => {
-                // In the middle of whatever it writes next.
+                // Fail partway through the node's next writes.
                 let disk = &world.members[&id].disk;
                 disk.fail_from(disk.operations() + world.random.u64(1..60));
                 self.later(now + world.random.u64(20..500), Later::Power(id));
@@ -211,7 +213,7 @@ impl Faults {
             }
             37..=38 => {
                 let Some(objects) = &world.objects else { return };
-                // Some requests, most, or all.
+                // Some, most or all requests fail.
                 let failing = [100, 600, 1000][world.random.usize(..3)];
                 objects.set_failing(failing);
                 world.trace.note(format!("{failing} of 1000 requests to the object store fail"));
@@ -246,7 +248,7 @@ impl Faults {
         *self.counts.entry(name).or_default() += 1;
     }
 
-    /// Cuts a host off: from one or all, in one direction or both, for a while or again and again.
+    /// Partitions a host from one peer or all, in one direction or both, once or repeatedly.
     fn partition(&mut self, world: &mut World, id: HostId) -> &'static str {
         let others: Vec<HostId> = world.members.keys().copied().filter(|o| *o != id).collect();
         let only_one = world.random.u8(0..3) == 0;
@@ -274,7 +276,7 @@ impl Faults {
         }
     }
 
-    /// Flips a bit of one copy of a bundle of which all others are whole.
+    /// Flips a bit in one copy of a bundle whose other copies are all intact.
     fn rot(world: &mut World, id: HostId) -> bool {
         let node = NodeId::new(id.into());
         let disk = &world.members[&id].disk;
@@ -299,7 +301,7 @@ impl Faults {
         disk.flip_bit(&path, at, bit).is_ok()
     }
 
-    /// Begins a change of who votes: one is admitted, or one goes.
+    /// Starts a membership change that adds or removes a voter.
     fn change_members(&mut self, world: &mut World) -> bool {
         if self.is_changing {
             return false;
@@ -334,12 +336,12 @@ impl Faults {
         if count > 12 {
             return false;
         }
-        // Its machine stands still, a clone of it goes on, and then both are there.
+        // Pause the agent's machine and start a clone of it. Both run once the original resumes.
         agent.host.pause();
         let site = agent.site.clone();
         let clone = world.clone_site(&site);
         if world.random.bool() {
-            // Not a cloned machine but a new one that got the old one's keys.
+            // Simulate a new machine that was given the old one's keys, rather than a clone.
             let instance = clone.directory.join("state/instance");
             std::fs::remove_file(instance).expect("an agent that ran has one");
         }
@@ -349,14 +351,15 @@ impl Faults {
         true
     }
 
-    /// Goes on where the operator has done something.
+    /// Continues a membership change after the simulated user has completed a request.
     pub fn hear(&mut self, world: &mut World, done: &Done) {
         match done {
             Done::Added { host, node } if u64::from(*host) == *node => {
                 world.add_member(*host);
                 world.desk.order(Order::Promote(*host));
             }
-            // An earlier one was admitted and nobody heard of it: numbers and hosts are to be the same.
+            // An earlier node was added but the response was lost. Remove this one, because node
+            // IDs must match host numbers.
             Done::Added { node, .. } => {
                 world.desk.order(Order::Remove(HostId::try_from(*node).unwrap_or(HostId::MAX)));
             }

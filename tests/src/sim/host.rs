@@ -1,5 +1,6 @@
-//! A simulated host: one process on a runtime of its own, with a clock that stands still while the process
-//! does. Killing it drops the runtime and all that runs there; a pause leaves it as it is.
+//! A simulated host: one process on its own runtime, with a clock that only advances while the
+//! process runs. Killing the process drops the runtime and all its tasks. Pausing it leaves them
+//! intact.
 
 use std::future::Future;
 use std::sync::atomic::{AtomicI64, Ordering};
@@ -21,11 +22,10 @@ use super::work::SimSpawn;
 /// before a full hour, so that `hourly` retention sees two hours.
 const BEGIN_MS: i64 = 1_790_002_785_000;
 
-/// Randomness that a seed gives again.
+/// A deterministic random number generator.
 pub struct SimRandom(Mutex<fastrand::Rng>);
 
 impl SimRandom {
-    /// Follows from `seed`.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Mutex::new(fastrand::Rng::with_seed(seed)))
@@ -38,7 +38,7 @@ impl Random for SimRandom {
     }
 }
 
-/// A process's clocks: its runtime's, and what the machine's wall clock is wrong by.
+/// A process's clocks: the runtime's clock, and the offset of the machine's wall clock.
 struct SimClock {
     started: i64,
     epoch: Instant,
@@ -61,15 +61,15 @@ struct Process<T> {
     main: JoinHandle<T>,
     epoch: Instant,
     started: u64,
-    /// How far its clock is, in simulated milliseconds.
+    /// Simulated time up to which the process has run, in milliseconds.
     ran_to: u64,
 }
 
-/// One host. `T` is what its process ends with.
+/// A simulated host. `T` is the result of its process.
 pub struct Host<T> {
-    /// Its number, and its address.
+    /// The host's number, which also determines its address.
     pub id: HostId,
-    /// As the log calls it.
+    /// The host's name in the log.
     pub name: &'static str,
     network: Network,
     wrong_by: Arc<AtomicI64>,
@@ -79,20 +79,17 @@ pub struct Host<T> {
 }
 
 impl<T: Send + 'static> Host<T> {
-    /// A host without a process.
+    /// Creates a host with no process.
     #[must_use]
     pub fn new(id: HostId, name: &str, network: Network, seed: u64) -> Self {
-        // A few bytes for each host of a simulation, so that threads can say for whom they work.
+        // Leak a few bytes per host, so that a thread can record which host it is running.
         let name = String::leak(name.to_owned());
         let random = fastrand::Rng::with_seed(seed ^ u64::from(id) << 48);
         let wrong_by = Arc::default();
         Self { id, name, network, wrong_by, process: None, is_paused: false, random }
     }
 
-    /// Starts a process at the simulated time `now`.
-    ///
-    /// # Panics
-    /// When one runs, or no runtime can be made.
+    /// Starts a process at the simulated time `now`. Panics if one is already running.
     pub fn start<F>(&mut self, now: u64, program: impl FnOnce(Env) -> F)
     where
         F: Future<Output = T> + Send + 'static,
@@ -121,7 +118,7 @@ impl<T: Send + 'static> Host<T> {
         self.process = Some(Process { runtime, main, epoch, started: now, ran_to: now });
     }
 
-    /// Lets its process run up to the simulated time `to`; what it ended with, if it has.
+    /// Runs the process up to the simulated time `to`. Returns its result if it has exited.
     pub fn run(&mut self, to: u64) -> Option<T> {
         let process = self.process.as_mut().filter(|_| !self.is_paused)?;
         let before = trace::speak_for(self.name);
@@ -141,19 +138,20 @@ impl<T: Send + 'static> Host<T> {
         result
     }
 
-    /// Whether there is a process.
+    /// Returns whether the host has a process.
     #[must_use]
     pub const fn is_up(&self) -> bool {
         self.process.is_some()
     }
 
-    /// Whether its process stands still.
+    /// Returns whether the process is paused.
     #[must_use]
     pub const fn is_paused(&self) -> bool {
         self.is_paused
     }
 
-    /// Ends the process at once. Without power its peers hear nothing, not even an end.
+    /// Kills the process immediately. If `with_power` is false, peers do not even see its
+    /// connections close.
     pub fn kill(&mut self, with_power: bool) {
         let before = trace::speak_for(self.name);
         self.network.silence(self.id, !with_power);
@@ -162,12 +160,12 @@ impl<T: Send + 'static> Host<T> {
         trace::speak_for(before);
     }
 
-    /// Stops the process where it stands.
+    /// Pauses the process.
     pub const fn pause(&mut self) {
         self.is_paused = true;
     }
 
-    /// Lets it go on at the simulated time `now`: its clocks jump there.
+    /// Resumes the process, and advances its clocks to the simulated time `now`.
     pub fn resume(&mut self, now: u64) {
         self.is_paused = false;
         if let Some(process) = &mut self.process {
@@ -179,7 +177,7 @@ impl<T: Send + 'static> Host<T> {
         }
     }
 
-    /// Sets by how many milliseconds its wall clock is wrong.
+    /// Sets the wall clock's offset, in milliseconds.
     pub fn set_clock_wrong_by(&self, millis: i64) {
         self.wrong_by.store(millis, Ordering::Relaxed);
     }

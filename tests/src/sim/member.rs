@@ -1,4 +1,5 @@
-//! A coordinator of a simulated fleet: the product's own `run_on`, over a disk in memory that outlives it.
+//! A simulated coordinator: the production `run_on` on an in-memory disk that persists across
+//! restarts.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -20,41 +21,37 @@ use super::host::Host;
 use super::net::{HostId, Network, address};
 use crate::pki::Pki;
 
-/// What all coordinators have in common.
+/// Settings that all coordinators share.
 pub struct Common<'a> {
-    /// The fleet.
     pub fleet: FleetId,
-    /// Public halves of its recovery key.
+    /// The fleet's public recovery key.
     pub recovery: RecoveryPublic,
-    /// Where certificates come from.
+    /// The CA that issues certificates.
     pub pki: &'a Pki,
-    /// Log entries between two snapshots.
+    /// Number of log entries between snapshots.
     pub snapshot_every: u64,
-    /// Where bundles may be kept, besides their disks.
+    /// Optional object storage for bundles, in addition to the disks.
     pub bucket: Option<Bucket>,
     /// The file with the initial retention policy.
     pub policy: Option<&'a Path>,
 }
 
-/// One coordinator, running or not.
+/// A simulated coordinator, running or stopped.
 pub struct Member {
-    /// Its host.
     pub host: Host<Result<(), RunError>>,
-    /// What it keeps.
+    /// The disk, which persists across restarts.
     pub disk: SimDisk,
     config: Config,
     bucket: Option<Bucket>,
-    /// When it is started again, if it is down.
+    /// Simulated time of the next start, if the coordinator is down.
     pub starts_at: Option<u64>,
-    /// It was removed from the fleet.
+    /// Whether the coordinator was removed from the fleet.
     pub is_retired: bool,
 }
 
 impl Member {
-    /// A coordinator with an empty disk. `seeds` are the first members; one that is not among them joins.
-    ///
-    /// # Panics
-    /// When files cannot be made.
+    /// Creates a coordinator with an empty disk. `seeds` are the initial members, and any other
+    /// node joins them.
     #[must_use]
     pub fn new(
         id: HostId,
@@ -97,14 +94,15 @@ impl Member {
         Self { host, disk: SimDisk::new(), config, bucket, starts_at: None, is_retired: false }
     }
 
-    /// Starts it at the simulated time `now`.
+    /// Starts the coordinator at the simulated time `now`.
     pub fn start(&mut self, now: u64, witness: Witness) {
         self.starts_at = None;
         let config = self.config.clone();
         let machine = Machine {
             disk: Arc::new(self.disk.clone()),
             driver: Driver::Inline,
-            // So that a short life sees many segments, and reads of old entries from the disk.
+            // Use small sizes, so that a short run creates many segments and reads old entries from
+            // disk.
             log: LogOptions {
                 segment_bytes: 64 << 10,
                 cache_bytes: 8 << 10,

@@ -1,6 +1,9 @@
-//! A network in memory between simulated hosts: streams of bytes with delay and loss, as TCP shows them
-//! (late, in order, or broken), links that are cut in one direction or both, and hosts that are silent.
-//! What is sent arrives at the earliest one step later, so that hosts may run a step one after the other.
+//! An in-memory network between simulated hosts.
+//!
+//! It provides byte streams with TCP semantics, in which delay and loss appear as late, in-order
+//! delivery or a broken connection. It also simulates one-way and two-way partitions and
+//! powered-off hosts. Data arrives no earlier than the next step, so hosts can run each step
+//! sequentially.
 
 mod ends;
 
@@ -15,31 +18,31 @@ use tokio::sync::{mpsc, oneshot};
 
 use ends::{Sockets, Stream};
 
-/// Length of a step in milliseconds, and the shortest way between two hosts.
+/// Length of a step in milliseconds, which is also the minimum latency between hosts.
 pub const STEP: u64 = 5;
-/// Bytes on their way in one direction of a connection before its writer waits.
+/// Maximum bytes in flight in one direction of a connection before the writer blocks.
 const WINDOW: usize = 1 << 20;
 
-/// Number of a simulated host; its address is `10.0.0.<host>:7400`.
+/// Number of a simulated host. Its address is `10.0.0.<host>:7400`.
 pub type HostId = u8;
 
-/// What the weather is like between all hosts.
+/// Jitter and loss on all links.
 #[derive(Debug, Clone, Copy)]
 pub struct Weather {
-    /// Milliseconds that a packet may take longer than the shortest way.
+    /// Maximum extra latency of a packet, in milliseconds.
     pub jitter: u64,
-    /// Of a thousand packets so many are lost and sent again, which takes a while.
+    /// Packets per thousand that are lost and retransmitted after a delay.
     pub lost: u64,
-    /// Of a hundred thousand packets so many end their connection.
+    /// Packets per hundred thousand that break their connection.
     pub broken: u64,
 }
 
 impl Weather {
-    /// Nothing is lost and all is quick.
+    /// No loss and minimal jitter.
     pub const FAIR: Self = Self { jitter: 2, lost: 0, broken: 0 };
 }
 
-/// The network. Clones are the same.
+/// The simulated network. Clones share their state.
 #[derive(Clone)]
 pub struct Network(Arc<Mutex<Inner>>);
 
@@ -47,16 +50,16 @@ struct Inner {
     now: u64,
     random: fastrand::Rng,
     weather: Weather,
-    /// Directions in which nothing passes.
+    /// Partitioned links, as (sender, receiver).
     cut: BTreeSet<(HostId, HostId)>,
-    /// Hosts without power: what they do is not heard, what is sent to them is gone.
+    /// Powered-off hosts. They send nothing, and packets to them are dropped.
     silent: BTreeSet<HostId>,
     doors: BTreeMap<HostId, mpsc::UnboundedSender<Connection>>,
     pipes: BTreeMap<u64, Pipe>,
     next_pipe: u64,
     due: BTreeMap<(u64, u64), Event>,
     next_event: u64,
-    /// Packets that arrived.
+    /// Number of delivered packets.
     arrived: u64,
 }
 
@@ -70,7 +73,7 @@ struct Pipe {
     end: Option<End>,
     reader: Option<Waker>,
     writer: Option<Waker>,
-    /// Its reader was dropped: what still comes is answered by a reset.
+    /// Whether the reader was dropped. Further data triggers a reset.
     is_unread: bool,
 }
 
@@ -87,7 +90,7 @@ enum Event {
     Answer { result: io::Result<Connection>, answer: oneshot::Sender<io::Result<Connection>> },
 }
 
-/// `host:port` of a host.
+/// Returns a host's `host:port`.
 #[must_use]
 pub fn address(host: HostId) -> String {
     format!("10.0.0.{host}:7400")
@@ -103,7 +106,7 @@ fn socket(host: HostId) -> Option<SocketAddr> {
 }
 
 impl Network {
-    /// Fair weather and nobody there.
+    /// Creates a network with no faults and no hosts.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(Inner {
@@ -125,18 +128,18 @@ impl Network {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The sockets of one host.
+    /// Returns the socket interface for a host.
     #[must_use]
     pub fn of(&self, host: HostId) -> Arc<dyn Net> {
         Arc::new(Sockets { network: self.clone(), host })
     }
 
-    /// Changes the weather.
+    /// Sets the jitter and loss.
     pub fn set_weather(&self, weather: Weather) {
         self.lock().weather = weather;
     }
 
-    /// Lets nothing pass from one host to another, or all again.
+    /// Blocks or unblocks traffic from one host to another.
     pub fn cut(&self, from: HostId, to: HostId, is_cut: bool) {
         let mut inner = self.lock();
         if is_cut {
@@ -146,12 +149,12 @@ impl Network {
         };
     }
 
-    /// Lets everything pass again.
+    /// Removes all partitions.
     pub fn mend(&self) {
         self.lock().cut.clear();
     }
 
-    /// Takes a host's power, or gives it back.
+    /// Marks a host as powered off or on.
     pub fn silence(&self, host: HostId, is_silent: bool) {
         let mut inner = self.lock();
         if is_silent {
@@ -161,13 +164,13 @@ impl Network {
         };
     }
 
-    /// Packets that have arrived so far.
+    /// Returns the number of delivered packets.
     #[must_use]
     pub fn arrived(&self) -> u64 {
         self.lock().arrived
     }
 
-    /// Hands over what arrives up to `now`, the time at which the next step begins.
+    /// Delivers the events that are due by `now`, the start of the next step.
     pub fn deliver(&self, now: u64) {
         let mut wake = Vec::new();
         let mut gone = Vec::new();
@@ -179,7 +182,8 @@ impl Network {
                 inner.arrive(self, event, &mut wake, &mut gone);
             }
         }
-        // Neither may find the network locked.
+        // Drop connections and wake tasks only after the lock is released, because both can take
+        // it.
         drop(gone);
         wake.into_iter().for_each(Waker::wake);
     }
@@ -191,7 +195,7 @@ impl Inner {
         self.due.insert((at, self.next_event), event);
     }
 
-    /// How long a packet takes.
+    /// Returns a random latency for a packet, including retransmissions.
     fn way(&mut self) -> u64 {
         let mut takes = STEP + self.random.u64(0..=self.weather.jitter);
         let mut again = 200;
@@ -234,7 +238,7 @@ impl Inner {
             return;
         }
         if self.is_cut(from, to) {
-            // It is sent again until it passes; what follows waits behind it.
+            // Retransmit until the partition ends. Later packets queue behind this one.
             let again = self.now + 100 + self.random.u64(0..200);
             return match &event {
                 Event::Bytes { pipe, .. } | Event::End { pipe, .. } => {
@@ -266,7 +270,8 @@ impl Inner {
                 let result = match self.doors.get(&to).cloned() {
                     Some(door) if !door.is_closed() => {
                         let (near, far) = self.connect(network, from, to);
-                        // Nobody may be left to take it: then it is dropped, which the other end sees.
+                        // If the listener is gone, drop the connection, which the other end
+                        // notices.
                         if let Err(refused) = door.send(far) {
                             gone.push(Ok(refused.0));
                         }
@@ -285,7 +290,7 @@ impl Inner {
         }
     }
 
-    /// Puts a packet that did not pass, and all behind it, later.
+    /// Reschedules a blocked packet and all later packets of its pipe.
     fn hold_back(&mut self, pipe: u64, until: u64, event: Event) {
         let behind: Vec<_> = self
             .due

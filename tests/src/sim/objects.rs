@@ -1,5 +1,5 @@
-//! The object store of a simulated fleet: one for all coordinators, which now and then refuses requests or
-//! loses answers.
+//! The simulated object store that all coordinators share. It can reject requests or lose responses
+//! at random.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,7 +9,7 @@ use storage::bucket::Bucket;
 use storage::bucket::sim::{Fate, SimObjects};
 use storage::bundles::{BucketBundleStore, BundleStore};
 
-/// The store and its troubles. Clones are the same.
+/// The store and its failure rate. Clones share their state.
 #[derive(Clone)]
 pub struct Objects {
     store: SimObjects,
@@ -17,7 +17,7 @@ pub struct Objects {
 }
 
 impl Objects {
-    /// An empty one; which requests fail follows from `seed`.
+    /// Creates an empty store. `seed` determines which requests fail.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         let random = Mutex::new(fastrand::Rng::with_seed(seed));
@@ -33,18 +33,19 @@ impl Objects {
         Self { store: SimObjects::new(Arc::new(fates)), failing }
     }
 
-    /// The coordinators' way to it.
+    /// Returns the bucket handle for the coordinators.
     #[must_use]
     pub fn bucket(&self) -> Bucket {
         self.store.bucket()
     }
 
-    /// So many requests out of a thousand fail from now on.
+    /// Sets the failure rate, in requests per thousand.
     pub fn set_failing(&self, of_thousand: u16) {
         *self.failing.lock().unwrap_or_else(PoisonError::into_inner) = of_thousand;
     }
 
-    /// Whether the object that the state names for a bundle is there, whole; `None`: it names none.
+    /// Returns whether the object that the state references for a bundle exists and is intact, or
+    /// `None` if the state references no object.
     #[must_use]
     pub fn holds(&self, id: &BundleId, row: &BundleRow) -> Option<bool> {
         let store = BucketBundleStore::new(self.store.without_faults(), row.object?);
@@ -52,9 +53,6 @@ impl Objects {
     }
 
     /// Flips a bit in every object of a bundle.
-    ///
-    /// # Panics
-    /// When the store in memory fails.
     pub fn corrupt(&self, bundle: BundleId) {
         let store = self.store.without_faults();
         let names = store.list("").expect("it can be listed").into_iter().map(|object| object.name);
@@ -66,10 +64,7 @@ impl Objects {
         }
     }
 
-    /// The first object that holds these bytes.
-    ///
-    /// # Panics
-    /// When the store in memory cannot be read.
+    /// Returns the name of the first object that contains these bytes.
     #[must_use]
     pub fn find(&self, bytes: &[u8]) -> Option<String> {
         let store = self.store.without_faults();
@@ -81,7 +76,7 @@ impl Objects {
     }
 }
 
-/// Whether bundles are on their way from the disks to the bucket, or back.
+/// Returns whether bundles are migrating between the disks and the bucket.
 #[must_use]
 pub fn are_moving(state: &State) -> bool {
     let home = state.home();

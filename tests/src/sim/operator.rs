@@ -1,5 +1,5 @@
-//! The admin of a simulated fleet: registers clusters, reads all the time, opens recovery points and
-//! compares them, and does what the simulation asks for.
+//! The simulated admin. It registers clusters, reads continuously, restores and verifies backups,
+//! and executes the simulation's requests.
 
 use std::collections::VecDeque;
 use std::path::PathBuf;
@@ -30,7 +30,7 @@ use super::retention::AcknowledgedHold;
 use super::snapshot;
 use super::trace::Trace;
 
-/// What the simulation asks of the operator.
+/// A request from the simulation to the admin.
 #[derive(Debug, Clone)]
 pub enum Order {
     /// Register a cluster with this signing key.
@@ -43,40 +43,40 @@ pub enum Order {
     RequireUnserved { node: HostId, cluster: &'static str },
     /// Hold the cluster's newest backup for this long.
     Hold { cluster: String, millis: u64 },
-    /// Admit a coordinator that will be at this host.
+    /// Add a coordinator that will run on this host.
     Add(HostId),
-    /// Let a coordinator vote.
+    /// Promote a coordinator to a voter.
     Promote(HostId),
-    /// Remove one.
+    /// Remove a coordinator.
     Remove(HostId),
-    /// Give up a change of voters that does not come to its end.
+    /// Abandon a stuck membership change.
     Abandon,
-    /// Have another one lead.
+    /// Transfer leadership to this coordinator.
     Transfer(HostId),
-    /// Have a cluster's keys made anew.
+    /// Rotate a cluster's keys.
     Keys { cluster: String, kek: bool },
-    /// Have the bundles kept in the bucket, or on the disks.
+    /// Move the bundles to the bucket or to the disks.
     Home { in_bucket: bool },
-    /// Save a snapshot and look what is in it.
+    /// Save a snapshot and check its contents.
     Snapshot,
-    /// Say that the clocks are right.
+    /// Confirm that the clocks are correct.
     ConfirmTime,
-    /// Have a coordinator read all its bundles again, and mend what rotted.
+    /// Scrub a coordinator's bundles and repair any damage.
     Scrub(HostId),
-    /// Open these points and compare them.
+    /// Restore these backups and compare them with their sources.
     Open { cluster: String, sequences: Vec<u64> },
 }
 
-/// What came of an order.
+/// Outcome of a request to the admin.
 #[derive(Debug, Clone)]
 pub enum Done {
-    /// A cluster has this id.
+    /// The cluster was registered with this ID.
     Registered { cluster: String, id: Vec<u8> },
-    /// The coordinator at this host was admitted under this number.
+    /// The coordinator on this host was added with this node ID.
     Added { host: HostId, node: u64 },
-    /// Done.
+    /// Any other request succeeded.
     Other(Order),
-    /// It failed, for this reason.
+    /// The request failed for this reason.
     Failed(Order, String),
 }
 
@@ -87,7 +87,7 @@ struct Inner {
     clusters: Vec<String>,
 }
 
-/// Orders in, results out. Clones are the same desk.
+/// Queues of requests to the admin and their outcomes. Clones share their state.
 #[derive(Clone, Default)]
 pub struct Desk(Arc<Mutex<Inner>>);
 
@@ -95,16 +95,16 @@ impl Desk {
     fn lock(&self) -> MutexGuard<'_, Inner> {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
-    /// Asks for something.
+    /// Queues a request.
     pub fn order(&self, order: Order) {
         self.lock().orders.push_back(order);
     }
-    /// Something that was done.
+    /// Removes and returns the oldest outcome.
     #[must_use]
     pub fn done(&self) -> Option<Done> {
         self.lock().done.pop_front()
     }
-    /// Whether nothing is asked for or under way.
+    /// Returns whether no request is queued or in progress.
     #[must_use]
     pub fn is_idle(&self) -> bool {
         self.lock().orders.is_empty()
@@ -126,28 +126,28 @@ impl Desk {
     }
 }
 
-/// Who the operator is and what it knows.
+/// The simulated admin's credentials and shared state.
 #[derive(Clone)]
 pub struct Admin {
     /// Certificate and key.
     pub tls: TlsFiles,
-    /// Coordinators it asks.
+    /// Addresses of the coordinators.
     pub coordinators: Vec<String>,
     /// The fleet's recovery key, as text.
     pub recovery: String,
-    /// For what it restores.
+    /// Directory for restored files.
     pub directory: PathBuf,
-    /// Orders.
+    /// Queue of requests.
     pub desk: Desk,
     /// The applied states.
     pub checks: Checks,
-    /// What was promised.
+    /// Record of acknowledged operations.
     pub oracle: Oracle,
-    /// The log.
+    /// The simulation log.
     pub trace: Trace,
 }
 
-/// Works for ever.
+/// Runs the admin's loop forever.
 pub async fn operate(admin: Admin, env: Env, seed: u64) {
     let mut random = fastrand::Rng::with_seed(seed);
     let tls = admin.tls.load().expect("the simulation's certificate");
@@ -395,7 +395,7 @@ impl Admin {
                 for sequence in sequences {
                     let Some(expected) = known.get(&sequence) else { continue };
                     let opened = self.open(&cluster, sequence, expected, client, env).await;
-                    // The retention oracle checks whether it could be pruned.
+                    // The retention oracle checks whether pruning it was allowed.
                     let is_pruned = self.checks.was_pruned(&cluster, sequence);
                     if let Some(problem) = opened.err().filter(|_| !is_pruned) {
                         self.oracle
@@ -407,7 +407,7 @@ impl Admin {
         Ok(Done::Other(order.clone()))
     }
 
-    /// Restores a point with the fleet's recovery key and compares it with what was backed up.
+    /// Restores a backup with the recovery key and compares it with the files that were backed up.
     async fn open(
         &self,
         cluster: &str,

@@ -1,5 +1,7 @@
-//! What clients were told, and what follows from it: an acknowledged recovery point is there, opens and
-//! equals what was collected, and reads never go back. Whoever finds something else ends the simulation.
+//! The simulation's test oracle, which records the responses that clients received.
+//!
+//! An acknowledged backup must exist, decrypt, and equal the collected data, and reads must be
+//! monotonic. Any violation ends the simulation.
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
@@ -10,17 +12,17 @@ use proto::v1;
 use super::retention::AcknowledgedHold;
 use super::trace::Trace;
 
-/// Files of a source, by name.
+/// A source's files by name.
 pub type Files = BTreeMap<String, Vec<u8>>;
 
-/// One acknowledged point.
+/// An acknowledged backup.
 #[derive(Clone)]
 pub struct Acknowledged {
-    /// Its manifest's id.
+    /// The manifest ID.
     pub manifest: Vec<u8>,
-    /// The epoch of its agent.
+    /// The epoch of the agent that committed it.
     pub epoch: u64,
-    /// What the source held.
+    /// The source's contents at the time of the backup.
     pub files: Arc<Files>,
     /// Simulated time of the acknowledgement in milliseconds.
     pub at: u64,
@@ -29,7 +31,7 @@ pub struct Acknowledged {
 #[derive(Default)]
 struct Book {
     acknowledged: BTreeMap<u64, Acknowledged>,
-    /// The newest that a read has shown.
+    /// The newest sequence number that a read has returned.
     seen: u64,
     reads: u64,
 }
@@ -43,7 +45,7 @@ struct Inner {
     is_append_only: bool,
 }
 
-/// The book of all clients. Clones are the same.
+/// Record of all clients' acknowledged operations. Clones share their state.
 #[derive(Clone)]
 pub struct Oracle {
     inner: Arc<Mutex<Inner>>,
@@ -51,7 +53,6 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    /// Nothing was promised yet.
     #[must_use]
     pub fn new(trace: Trace) -> Self {
         Self { inner: Arc::default(), trace }
@@ -61,31 +62,32 @@ impl Oracle {
         self.inner.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// From now on agents only add files, so every backup depends on the bundles of the earlier ones.
+    /// Makes agents only add files from now on, so that every backup depends on the bundles of the
+    /// earlier ones.
     pub fn make_sources_append_only(&self) {
         self.lock().is_append_only = true;
     }
 
-    /// Whether [`Oracle::make_sources_append_only`] was called.
+    /// Returns whether [`Oracle::make_sources_append_only`] was called.
     #[must_use]
     pub fn are_sources_append_only(&self) -> bool {
         self.lock().is_append_only
     }
 
-    /// Says that something happened that never may. The first one counts.
+    /// Reports a violation. All are logged, but only the first is kept as the failure.
     pub fn fail(&self, what: impl Display) {
         let what = what.to_string();
         self.trace.note(format!("FAILED {what}"));
         self.lock().failure.get_or_insert(what);
     }
 
-    /// What failed, if anything did.
+    /// Returns the first violation, if any.
     #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.lock().failure.clone()
     }
 
-    /// Notes a point that was acknowledged to its agent.
+    /// Records a backup that was acknowledged to its agent.
     pub fn acknowledged(&self, cluster: &str, point: &v1::Point, files: Arc<Files>) {
         let at = self.trace.now();
         let mut inner = self.lock();
@@ -99,7 +101,8 @@ impl Oracle {
         }
     }
 
-    /// The newest acknowledged point of a cluster; 0: none.
+    /// Returns the sequence number of a cluster's newest acknowledged backup, or 0 if there is
+    /// none.
     #[must_use]
     pub fn newest(&self, cluster: &str) -> u64 {
         let inner = self.lock();
@@ -107,14 +110,16 @@ impl Oracle {
         book.and_then(|book| book.acknowledged.keys().next_back().copied()).unwrap_or(0)
     }
 
-    /// The newest that anybody was told of: what a read that begins now must at least show.
+    /// Returns the newest sequence number that any client has seen. A read that starts now must
+    /// return at least this.
     #[must_use]
     pub fn floor(&self, cluster: &str) -> u64 {
         let newest = self.newest(cluster);
         self.lock().books.get(cluster).map_or(0, |book| book.seen.max(newest))
     }
 
-    /// A linearizable read showed this newest point; `floor` is what [`Oracle::floor`] said before it.
+    /// Records and checks the newest backup that a linearizable read returned. `floor` is the
+    /// result of [`Oracle::floor`] before the read.
     pub fn read(&self, cluster: &str, floor: u64, sequence: u64, manifest: &[u8]) {
         if sequence < floor {
             self.fail(format!(
@@ -133,7 +138,7 @@ impl Oracle {
         }
     }
 
-    /// All acknowledged points of a cluster.
+    /// Returns all acknowledged backups of a cluster.
     #[must_use]
     pub fn points(&self, cluster: &str) -> BTreeMap<u64, Acknowledged> {
         self.lock().books.get(cluster).map(|book| book.acknowledged.clone()).unwrap_or_default()
@@ -144,18 +149,19 @@ impl Oracle {
         self.lock().holds.push(hold);
     }
 
-    /// All acknowledged holds.
+    /// Returns all acknowledged holds.
     #[must_use]
     pub fn holds(&self) -> Vec<AcknowledgedHold> {
         self.lock().holds.clone()
     }
 
-    /// A point was opened and compared.
+    /// Counts a backup that was restored and compared.
     pub fn opened(&self) {
         self.lock().opened += 1;
     }
 
-    /// Acknowledged points, reads, and points opened and compared.
+    /// Returns the numbers of acknowledged backups, reads, and backups that were restored and
+    /// compared.
     #[must_use]
     pub fn totals(&self) -> (u64, u64, u64) {
         let inner = self.lock();

@@ -17,23 +17,23 @@ pub struct RetentionPolicy {
     /// The `within` rule, in seconds.
     pub within: u64,
     hourly: usize,
-    /// Whether users and agents hold backups. Without holds, and without `hourly`, no old backup stays.
+    /// Whether users and agents hold backups. Without holds and without `hourly`, no old backup is
+    /// kept.
     pub has_holds: bool,
 }
 
 /// A hold that was acknowledged to a user.
 #[derive(Debug, Clone)]
 pub struct AcknowledgedHold {
-    /// The cluster's name.
     pub cluster: String,
-    /// The backup's number.
+    /// The backup's sequence number.
     pub sequence: u64,
     /// Log time at which the hold expires.
     pub until_ms: u64,
 }
 
 impl RetentionPolicy {
-    /// Draws a policy that prunes within seconds.
+    /// Generates a policy that prunes within seconds.
     pub fn random(random: &mut fastrand::Rng, has_holds: bool) -> Self {
         let hourly = if has_holds { random.usize(0..=3) } else { 0 };
         Self { last: random.usize(1..=3), within: random.u64(1..=5), hourly, has_holds }
@@ -72,13 +72,11 @@ impl RetentionPolicy {
     }
 }
 
-/// Checks the backups that were pruned between two states, and returns their number.
+/// Checks the backups that were pruned between two states, and returns their number. The error
+/// describes a backup that should have been kept.
 ///
-/// More backups never make a rule keep an older one, so the rules can be evaluated on the backups of
-/// both states together.
-///
-/// # Errors
-/// Describes a backup that had to stay.
+/// More backups never make a rule keep an older one, so the rules can be evaluated on the backups
+/// of both states together.
 pub fn invariant_b2_pruning_is_allowed(
     policy: Option<RetentionPolicy>,
     before: &State,
@@ -121,7 +119,7 @@ pub fn invariant_b2_held_backups_stay(holds: &[AcknowledgedHold], state: &State)
     Some(format!("invariant_b2: {}@{} was pruned while held", broken.cluster, broken.sequence))
 }
 
-/// Whether a state has this backup.
+/// Returns whether a state contains this backup.
 #[must_use]
 pub fn has_backup(state: &State, cluster: &str, sequence: u64) -> bool {
     let sequence = proto_types::Sequence::new(sequence);

@@ -21,7 +21,7 @@ pub const ORIGINAL: &str = "original-history";
 /// Registered after the images are restored.
 pub const SECOND: &str = "second-history";
 
-/// The markers in a state.
+/// Returns the marker clusters in a state.
 pub fn markers(state: &State) -> impl Iterator<Item = &'static str> {
     [ORIGINAL, SECOND].into_iter().filter(|name| state.cluster_named(name).is_some())
 }
@@ -33,7 +33,8 @@ struct Split {
     intact: Vec<HostId>,
 }
 
-/// Restores a minority. It is refused or catches up, and all the usual checks stay in force.
+/// Restores a minority. Each restored node is rejected or catches up, and all the usual checks
+/// still apply.
 pub fn restore_minority(world: &mut World) {
     let count = world.voters().len().saturating_sub(1) / 2;
     let split = take_images(world, count);
@@ -43,7 +44,7 @@ pub fn restore_minority(world: &mut World) {
     restore_images(world, &split);
     let mut expected = split.intact.clone();
     if world.random.bool() {
-        // They start first, so no other coordinator can refuse them.
+        // The restored nodes start first, so no other coordinator can reject them.
         stop(world, &split.intact);
         start(world, &split.restored);
         run_for(world, 2500);
@@ -194,7 +195,7 @@ fn mark(world: &mut World, marker: &'static str, nodes: &[HostId]) {
     });
 }
 
-/// The bundle files that each of `nodes` has of the newest backups.
+/// Returns the bundle files of the newest backups that each of `nodes` has on disk.
 fn newest_bundles(world: &World, nodes: &[HostId]) -> Vec<(HostId, BundleId)> {
     let Some(newest) = world.checks.newest() else { return Vec::new() };
     let points = newest.state.clusters().filter_map(|it| newest.state.newest_point(&it.id));

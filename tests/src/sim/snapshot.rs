@@ -1,5 +1,5 @@
-//! A snapshot as `strongroom snapshot save` asks for it, read back: it has to hold all that was acknowledged
-//! before it was asked for (invariant S1).
+//! Requests a coordinator snapshot as `strongroom snapshot save` does, and decodes it. It must
+//! contain everything that was acknowledged before the request (invariant S1).
 
 use std::time::Duration;
 
@@ -10,10 +10,11 @@ use proto::v1::snapshot_part::Part;
 use proto::{ApiError, v1};
 use proto_types::Code;
 
-/// A coordinator that sends nothing for so long is given up.
+/// Maximum time to wait for the coordinator's next message.
 const SILENCE: Duration = Duration::from_secs(20);
 
-/// Saves a snapshot; gives its state. One without its seal is none.
+/// Downloads a snapshot and returns its state. Fails if the stream ends without the final `Seal`
+/// part.
 pub async fn save(client: &FleetClient) -> Result<State, ApiError> {
     let (channel, _) = client.channel();
     let request = v1::SaveSnapshotRequest {

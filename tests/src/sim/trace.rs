@@ -10,9 +10,9 @@ use tracing::span;
 use tracing::subscriber::Interest;
 use tracing::{Event, Level, Metadata, Subscriber};
 
-/// Lines kept to be shown when something fails.
+/// Number of recent lines kept for failure reports.
 const LINES_KEPT: usize = 400;
-/// Crates whose events are part of the log.
+/// Crates whose events are logged.
 const OURS: [&str; 4] = ["coordinator", "storage", "agent", "proto"];
 
 thread_local! {
@@ -20,7 +20,7 @@ thread_local! {
     static PANIC: RefCell<Option<String>> = const { RefCell::new(None) };
 }
 
-/// Has panics of tasks noticed: a runtime catches them, and then nobody would hear.
+/// Installs a hook that records panics. The runtime would otherwise catch task panics silently.
 pub fn hear_panics() {
     static ONCE: std::sync::Once = std::sync::Once::new();
     ONCE.call_once(|| {
@@ -33,36 +33,38 @@ pub fn hear_panics() {
     PANIC.take();
 }
 
-/// The last panic on this thread since it was asked for.
+/// Returns and clears the last panic recorded on this thread.
 #[must_use]
 pub fn take_panic() -> Option<String> {
     PANIC.take()
 }
 
-/// Says on whose behalf this thread works from now on; gives who it was.
+/// Sets the host that this thread is running, and returns the previous one.
 pub fn speak_for(host: &'static str) -> &'static str {
     HOST.replace(host)
 }
 
-/// For whom this thread works.
+/// Returns the host that this thread is running.
 pub fn speaker() -> &'static str {
     HOST.get()
 }
 
-/// The log of one simulation. Clones are the same log.
+/// The log of one simulation. Clones share their state.
 #[derive(Clone)]
 pub struct Trace(Arc<Mutex<Inner>>);
 
 struct Inner {
     now: u64,
     last: std::collections::VecDeque<String>,
-    /// Cut out of every line: a directory that has another name each time.
+    /// Path of the temporary directory, which is masked in every line because it differs between
+    /// runs.
     place: String,
     printed: bool,
 }
 
 impl Trace {
-    /// An empty log. `place` is replaced by `~` in each line; `printed` lines go to standard output too.
+    /// Creates an empty log. `place` is replaced by `~` in each line. If `printed` is set, lines
+    /// also go to standard output.
     #[must_use]
     pub fn new(place: &str, printed: bool) -> Self {
         Self(Arc::new(Mutex::new(Inner {
@@ -82,13 +84,13 @@ impl Trace {
         self.lock().now = now;
     }
 
-    /// Simulated time in milliseconds.
+    /// Returns the simulated time in milliseconds.
     #[must_use]
     pub fn now(&self) -> u64 {
         self.lock().now
     }
 
-    /// Adds a line for the host that this thread works for.
+    /// Logs a line for this thread's current host.
     pub fn note(&self, text: impl fmt::Display) {
         let mut inner = self.lock();
         let now = inner.now;
@@ -103,7 +105,7 @@ impl Trace {
         inner.last.push_back(line);
     }
 
-    /// The last lines.
+    /// Returns the most recent lines.
     #[must_use]
     pub fn tail(&self) -> String {
         self.lock().last.iter().map(String::as_str).collect()
@@ -139,7 +141,7 @@ struct Text(String);
 
 impl Visit for Text {
     fn record_debug(&mut self, field: &Field, value: &dyn fmt::Debug) {
-        // Writing to a string does not fail.
+        // Writing to a `String` cannot fail.
         let _ = match field.name() {
             "message" => write!(self.0, " {value:?}"),
             name => write!(self.0, " {name}={value:?}"),

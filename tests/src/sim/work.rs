@@ -1,6 +1,8 @@
-//! Blocking work in a simulation. What never waits runs at once, where it was asked for. What waits for
-//! tasks (`Env::wait`) gets a thread, and that thread and the simulation take turns: one of them runs,
-//! the other stands still, so that there is one order of events.
+//! Deterministic execution of blocking work in the simulation.
+//!
+//! Work that never waits runs inline. Work that waits for async tasks (`Env::wait`) gets a thread
+//! that takes turns with the simulation. Only one of the two runs at a time, so events have a
+//! single order.
 
 use std::any::Any;
 use std::cell::{Cell, RefCell};
@@ -15,7 +17,7 @@ use tracing::dispatcher;
 
 use super::trace;
 
-/// Work that waits for tasks, by name.
+/// Names of the blocking jobs that wait for async tasks.
 const WAITS: [&str; 4] = ["write-bundle", "send-snapshot", "receive-snapshot", "fetch-object"];
 
 thread_local! {
@@ -23,13 +25,13 @@ thread_local! {
     static TURNS: RefCell<Option<Arc<Turns>>> = const { RefCell::new(None) };
 }
 
-/// Tasks on the simulated host's runtime, blocking work in turns with it.
+/// Spawns tasks on the simulated host's runtime, and runs blocking work in turns with it.
 pub struct SimSpawn {
     random: Mutex<fastrand::Rng>,
 }
 
 impl SimSpawn {
-    /// For one host. How long work waits for its turn follows from `seed`.
+    /// Creates a spawner for one host. `seed` determines the delays before blocking work runs.
     #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { random: Mutex::new(fastrand::Rng::with_seed(seed)) }
@@ -37,7 +39,7 @@ impl SimSpawn {
 
     fn delay(&self) -> Duration {
         let mut random = self.random.lock().unwrap_or_else(PoisonError::into_inner);
-        // A third of all work is done at once, the rest as a disk has time for it.
+        // Half of all work runs immediately. The rest is delayed to simulate disk latency.
         Duration::from_millis(random.u64(0..4).saturating_sub(1))
     }
 }
@@ -49,7 +51,7 @@ impl Spawn for SimSpawn {
 
     fn blocking(&self, name: &'static str, work: Box<dyn FnOnce() + Send>) {
         if IS_WORKING.get() {
-            // Work that hands out work waits for it.
+            // Nested blocking work runs inline.
             return work();
         }
         let delay = self.delay();
@@ -82,11 +84,11 @@ impl Drop for Done {
 }
 
 enum Turn {
-    /// The thread runs, and what it waits for wakes this.
+    /// The worker thread runs. Futures that it waits for use this waker.
     Work(Waker),
     /// The simulation runs.
     Tasks,
-    /// The host is no more: the thread is to end.
+    /// The host was killed, so the thread must exit.
     Killed,
     Over,
 }
@@ -96,7 +98,7 @@ struct Turns {
     changed: Condvar,
 }
 
-/// How a thread ends whose host was killed.
+/// Panic payload that unwinds the worker thread of a killed host.
 struct HostKilled;
 
 impl Turns {
@@ -109,7 +111,7 @@ impl Turns {
         self.changed.notify_all();
     }
 
-    /// On the thread: waits for its turn.
+    /// Blocks the worker thread until its turn. Returns `None` if the host was killed.
     fn mine(&self) -> Option<Waker> {
         let waiting = self.changed.wait_while(self.lock(), |turn| matches!(turn, Turn::Tasks));
         match &*waiting.unwrap_or_else(PoisonError::into_inner) {
@@ -118,7 +120,8 @@ impl Turns {
         }
     }
 
-    /// On the simulation's thread: waits until the work waits or is done; whether it is done.
+    /// Blocks the simulation thread until the worker waits or finishes. Returns whether it
+    /// finished.
     fn theirs(&self) -> bool {
         let busy = |turn: &mut Turn| matches!(turn, Turn::Work(_) | Turn::Killed);
         let waiting = self.changed.wait_while(self.lock(), busy);
@@ -126,7 +129,7 @@ impl Turns {
     }
 
     fn wait(&self, mut future: Pin<&mut dyn Future<Output = ()>>) {
-        // This thread has the turn: whoever gave it left the waker.
+        // This thread already has the turn, so this only fetches the waker.
         let mut waker = self.mine();
         loop {
             let Some(current) = waker else {
@@ -161,7 +164,7 @@ impl Working {
                 drop(work);
             } else {
                 let run = std::panic::AssertUnwindSafe(work);
-                // A panic of the work is told by its missing answer, as on a blocking thread.
+                // A panic shows up as a missing result, as it does on a real blocking thread.
                 let _ = dispatcher::with_default(&listener, || std::panic::catch_unwind(run));
             }
             here.give(Turn::Over);

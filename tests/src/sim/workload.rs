@@ -1,5 +1,5 @@
-//! The agent of a simulated workload cluster: the product's own engine, which backs up a small directory
-//! that changes between any two backups. Its directories are real ones; everything else is simulated.
+//! The agent of a simulated cluster. It runs the production backup engine on a small directory that
+//! changes between backups. Its directories are real, and everything else is simulated.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -20,24 +20,24 @@ use super::oracle::{Files, Oracle};
 use super::retention::HOLDING_FINDING;
 use super::trace::Trace;
 
-/// In every file of a source, and in no file of a coordinator (invariant K1).
+/// Plaintext marker that is in every source file and must not be in any coordinator file (invariant
+/// K1).
 pub const MARK: &str = "only-a-key-holder-reads-this";
 
-/// Where an agent and its source are.
+/// Location of an agent and its source.
 #[derive(Clone)]
 pub struct Site {
-    /// The cluster's name.
     pub cluster: String,
-    /// Directory of `agent.toml`, state and source.
+    /// Directory that holds `agent.toml`, the state and the source.
     pub directory: PathBuf,
 }
 
-/// Why an agent ended.
+/// Reason why an agent exited.
 #[derive(Debug, PartialEq, Eq)]
 pub enum AgentEnd {
-    /// A newer agent of its cluster is active.
+    /// A newer agent is active for the cluster.
     Superseded,
-    /// It could not even start.
+    /// The agent failed to start.
     Refused(String),
 }
 
@@ -46,10 +46,7 @@ impl Site {
         self.directory.join("source")
     }
 
-    /// Makes its config. The state directory must be there.
-    ///
-    /// # Panics
-    /// When files cannot be made.
+    /// Writes the agent's config. The state directory must exist.
     pub fn configure(&self, coordinators: &[String], tls: &TlsFiles, recovery: &Path) {
         std::fs::create_dir_all(self.source()).expect("a directory can be made");
         let text = format!(
@@ -65,10 +62,7 @@ impl Site {
         std::fs::write(self.directory.join("agent.toml"), text).expect("a file can be made");
     }
 
-    /// A copy of everything, as of a machine that was cloned.
-    ///
-    /// # Panics
-    /// When files cannot be copied.
+    /// Copies all files, as cloning the machine would.
     #[must_use]
     pub fn clone_to(&self, directory: PathBuf) -> Self {
         for entry in walkdir::WalkDir::new(&self.directory) {
@@ -127,7 +121,7 @@ impl Site {
         source.set_modified(now).expect("a directory's time can be set");
     }
 
-    /// What is in the source now.
+    /// Reads the source's current files.
     fn files(&self) -> Files {
         let entries = std::fs::read_dir(self.source()).expect("the source is there");
         let read = |entry: std::io::Result<std::fs::DirEntry>| {
@@ -139,7 +133,7 @@ impl Site {
     }
 }
 
-/// Backs up for ever.
+/// Takes backups in a loop until the agent is superseded.
 pub async fn back_up(
     site: Site,
     env: Env,
@@ -191,7 +185,7 @@ pub async fn back_up(
                 match error.code() {
                     Code::StaleEpoch => return AgentEnd::Superseded,
                     code if code.is_retryable() => {}
-                    // Of these the next backup makes the best.
+                    // The next backup recovers from these errors.
                     Code::Busy | Code::SessionExpired | Code::StaleHead | Code::LeaseGone => {}
                     // A cloned agent committed newer backups, and this one's predecessor was pruned.
                     Code::PointNotFound => {}

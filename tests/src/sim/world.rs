@@ -1,4 +1,5 @@
-//! One simulated fleet with its coordinators, agents and operator, and the steps in which it runs.
+//! The state of one simulated fleet, with its coordinators, agents and admin, and the step loop
+//! that runs it.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -24,56 +25,54 @@ use super::trace::{self, Trace};
 use super::workload::{AgentEnd, Site, back_up};
 use crate::pki::Pki;
 
-/// Host of the operator.
+/// Host number of the admin.
 const OPERATOR: HostId = 200;
-/// Host of the first agent.
+/// Host number of the first agent.
 const AGENTS: HostId = 20;
-/// Coordinators that a fleet may have had in all.
+/// Maximum number of coordinators over a fleet's lifetime.
 pub const MEMBERS_MAX: HostId = 9;
 
 const POLICY_FILE: &str = "policy.yaml";
 
-/// An agent's host.
+/// A simulated agent.
 pub struct Agent {
-    /// Where it runs.
     pub host: Host<AgentEnd>,
-    /// Its directories.
+    /// The agent's directories.
     pub site: Site,
-    /// When it is started again, if it is down.
+    /// Simulated time of the next start, if the agent is down.
     pub starts_at: Option<u64>,
-    /// Another one took its place.
+    /// Whether another agent has replaced this one.
     pub is_superseded: bool,
 }
 
-/// Everything there is.
+/// The complete state of a simulation.
 pub struct World {
     /// Simulated time in milliseconds.
     pub now: u64,
-    /// Decides all that is decided here.
+    /// Source of the simulation's random choices.
     pub random: fastrand::Rng,
-    /// The network.
     pub network: Network,
-    /// The coordinators by their number.
+    /// The coordinators by host number.
     pub members: BTreeMap<HostId, Member>,
-    /// The agents, old ones too.
+    /// All agents, including superseded ones.
     pub agents: Vec<Agent>,
-    /// The log.
+    /// The simulation log.
     pub trace: Trace,
-    /// What was promised.
+    /// Record of acknowledged operations.
     pub oracle: Oracle,
-    /// What was applied.
+    /// Invariant checks on the applied states.
     pub checks: Checks,
-    /// The way to the operator.
+    /// Queue of requests to the admin.
     pub desk: Desk,
-    /// Copies that were damaged on purpose and not repaired yet.
+    /// Bundle copies that were damaged on purpose and are not repaired yet.
     pub rotten: BTreeSet<(NodeId, BundleId)>,
-    /// Half of the fleets have one.
+    /// The object store. Half of the fleets have one.
     pub objects: Option<Objects>,
     /// The retention policy of all clusters.
     pub policy: Option<RetentionPolicy>,
     /// Coordinators that stopped because their history diverged.
     pub diverged: BTreeSet<HostId>,
-    /// Log entries between two snapshots.
+    /// Number of log entries between snapshots.
     pub snapshot_every: u64,
     operator: Host<()>,
     seeds: Vec<HostId>,
@@ -84,7 +83,7 @@ pub struct World {
     place: TempDir,
 }
 
-/// A directory in memory where there is one.
+/// Creates a temporary directory, in `/dev/shm` if it exists.
 fn place() -> TempDir {
     let memory = std::path::Path::new("/dev/shm");
     let builder = || {
@@ -97,11 +96,8 @@ fn place() -> TempDir {
 }
 
 impl World {
-    /// A new fleet: coordinators and operator started, clusters about to be registered. The seed
-    /// chooses the number of coordinators unless `members` is set.
-    ///
-    /// # Panics
-    /// When files cannot be made.
+    /// Creates a fleet, starts its coordinators and admin, and queues the registration of its
+    /// clusters. The seed chooses the number of coordinators unless `members` is set.
     #[must_use]
     pub fn new(
         seed: u64,
@@ -184,10 +180,10 @@ impl World {
         }
     }
 
-    /// Ends a coordinator at once; its disk loses what `loss` says.
+    /// Kills a coordinator immediately. `loss` determines which data its disk loses.
     pub fn kill_member(&mut self, id: HostId, loss: Loss, starts_at: u64) {
         let Some(member) = self.members.get_mut(&id) else { return };
-        // What still runs while the process ends must not reach the disk.
+        // Code that runs while the process is torn down must not write to the disk.
         member.disk.fail_from(member.disk.operations());
         member.host.kill(loss == Loss::Nothing);
         member.disk.crash(loss);
@@ -224,7 +220,7 @@ impl World {
         self.add_agent(site, None);
     }
 
-    /// Adds an agent for a site; it is started at `starts_at`.
+    /// Adds an agent for a site, to be started at `starts_at`.
     pub fn add_agent(&mut self, site: Site, starts_at: Option<u64>) {
         let id = AGENTS + u8::try_from(self.agents.len()).expect("few agents");
         let name = format!("agent-{}", self.agents.len());
@@ -232,7 +228,7 @@ impl World {
         self.agents.push(Agent { host, site, starts_at, is_superseded: false });
     }
 
-    /// A place for another agent of a cluster.
+    /// Copies a site for another agent of the same cluster.
     #[must_use]
     pub fn clone_site(&self, site: &Site) -> Site {
         site.clone_to(self.place.path().join(format!("{}-{}", site.cluster, self.agents.len())))
@@ -248,7 +244,7 @@ impl World {
         }
     }
 
-    /// Lets everybody run for one step; gives what the operator has done.
+    /// Runs all hosts for one step, and returns the outcomes of the admin's completed requests.
     pub fn step(&mut self) -> Vec<Done> {
         self.trace.set_time(self.now);
         self.network.deliver(self.now);
@@ -295,7 +291,7 @@ impl World {
         let why = error.unwrap_or_else(|| "nobody asked it to".to_owned());
         self.trace.note(format!("node-{id} ended: {why}"));
         self.checks.ended(NodeId::new(id.into()));
-        // The process has died, the machine lives on.
+        // Only the process has exited, so the disk loses nothing.
         member.disk.crash(Loss::Nothing);
         if why.contains("history has diverged") {
             self.diverged.insert(id);
@@ -339,7 +335,7 @@ impl World {
         }
     }
 
-    /// Voters as of the newest state, or the first members.
+    /// Returns the voters in the newest state, or the initial members if there are none yet.
     #[must_use]
     pub fn voters(&self) -> Vec<HostId> {
         let newest = self.checks.newest();
@@ -348,7 +344,8 @@ impl World {
         if ids.is_empty() { self.seeds.clone() } else { ids }
     }
 
-    /// What is not yet as it should be some time after the faults ended at `since`.
+    /// Returns the reason why the fleet has not yet recovered from the faults that ended at
+    /// `since`, or `None` if it has.
     #[must_use]
     pub fn not_healed(&self, since: u64) -> Option<String> {
         let newest = self.checks.newest()?;
@@ -379,7 +376,7 @@ impl World {
         })
     }
 
-    /// Asks for the newest point of each cluster to be opened, the first one, and some between.
+    /// Asks the admin to restore each cluster's first and newest backups, and a random one.
     pub fn open_points(&mut self) {
         let clusters: BTreeSet<String> =
             self.agents.iter().map(|agent| agent.site.cluster.clone()).collect();
@@ -395,7 +392,7 @@ impl World {
         }
     }
 
-    /// Has every voter read all its bundles again.
+    /// Asks the admin to scrub every voter's bundles.
     pub fn scrub(&self) {
         let Some(newest) = self.checks.newest() else { return };
         let voters = newest.voters.settled().into_iter().flatten();
@@ -404,7 +401,7 @@ impl World {
         });
     }
 
-    /// Looks at all disks.
+    /// Checks invariant B1 on all disks.
     pub fn look_at_disks(&self) {
         let disks: BTreeMap<NodeId, SimDisk> = self
             .members
@@ -423,7 +420,7 @@ impl World {
         }
     }
 
-    /// Looks for plaintext on all disks, which takes a while.
+    /// Searches all disks and objects for plaintext, which is slow.
     pub fn look_for_plaintext(&self) {
         for (id, member) in &self.members {
             let node = NodeId::new((*id).into());
@@ -437,7 +434,7 @@ impl World {
 
 impl Drop for World {
     fn drop(&mut self) {
-        // While their directories are still there.
+        // Kill the hosts while their directories still exist.
         for agent in &mut self.agents {
             agent.host.kill(true);
         }

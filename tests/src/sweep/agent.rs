@@ -1,4 +1,5 @@
-//! What lies in an agent's directory, and the recovery key's files, read by the agent's own code.
+//! Corruption sweep of an agent's state directory and the recovery key files, read with the agent's
+//! own code.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +11,7 @@ use proto_types::env::SystemRandom;
 
 use super::{Change, Row, Subject, Verdict};
 
-/// Small files that a start reads.
+/// The small files that the agent reads at startup.
 const FILES: [&str; 4] = ["kek.key", "signing.key", "instance", "head.json"];
 
 fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [Change]) -> Option<&'a [u8]> {
@@ -18,7 +19,7 @@ fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [Change]) -> Option<&'
     change.map_or(Some(whole), |(_, content)| content.as_deref())
 }
 
-/// Lays the files out anew, one of them changed.
+/// Recreates the files in `to`, with `changes` applied.
 fn lay_out(to: &Path, files: &[(PathBuf, Vec<u8>)], changes: &[Change]) {
     let _ = std::fs::remove_dir_all(to);
     std::fs::create_dir_all(to).expect("a directory can be made");
@@ -30,11 +31,10 @@ fn lay_out(to: &Path, files: &[(PathBuf, Vec<u8>)], changes: &[Change]) {
     }
 }
 
-/// The keys, the instance and the notebook of an agent that does not run. A key that cannot be read is
-/// refused, or put aside for a new one of which a person is told; nothing takes its place in silence.
+/// Sweeps the keys, instance ID and known heads of a stopped agent.
 ///
-/// # Panics
-/// When the directory is not whole.
+/// An unreadable key must be rejected, or set aside and replaced with a notice to the user. It must
+/// never be replaced silently. Panics if the directory is already damaged.
 #[must_use]
 pub fn sweep_directory(
     directory: &Path,
@@ -62,7 +62,7 @@ pub fn sweep_directory(
     for (at, (path, bytes)) in files.iter().enumerate() {
         let name = FILES[at];
         let mut subject = Subject::new(path, bytes.clone());
-        // One key in the place of the other.
+        // Swap the two key files.
         subject.other = (at < 2).then(|| files[1 - at].clone());
         let mut row = Row::of(&format!("agent: {name}"));
         row.sweep(&subject, step, |changes| {
@@ -71,7 +71,8 @@ pub fn sweep_directory(
                 return match KnownHeads::load(&to.join(name)) {
                     Err(_) => Verdict::Refused,
                     Ok(heads) if heads.cluster(cluster).cloned() == known => Verdict::Harmless,
-                    // It is told by the next point that the fleet shows: there was one before.
+                    // A missing file is detected at the next backup that the coordinators return,
+                    // because that backup has a predecessor.
                     Ok(_) if changes.iter().any(|(_, content)| content.is_none()) => {
                         Verdict::Harmless
                     }
@@ -80,7 +81,7 @@ pub fn sweep_directory(
             }
             match Home::open(&to, &SystemRandom) {
                 Err(_) => Verdict::Refused,
-                // Another instance costs an epoch, and nothing else.
+                // A changed instance ID only causes a new epoch.
                 Ok(home) if keys(&home) == whole => Verdict::Harmless,
                 Ok(_) if to.join("notices").exists() || to.join("signing.next").exists() => {
                     Verdict::Repaired
@@ -93,10 +94,8 @@ pub fn sweep_directory(
     rows
 }
 
-/// The recovery key as its holders have it: whole, public, and one share.
-///
-/// # Panics
-/// When a file is not whole.
+/// Sweeps the recovery key files: the secret key, the public key and one share. Panics if a file is
+/// already damaged.
 #[must_use]
 pub fn sweep_recovery(secret: &Path, public: &Path, share: &Path, step: usize) -> Vec<Row> {
     type Read = fn(&str) -> Option<String>;

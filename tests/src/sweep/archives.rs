@@ -1,4 +1,4 @@
-//! Files that people keep: an exported point and a fleet's snapshot, read as `backup verify` and
+//! Corruption sweep of exports and coordinator snapshots, read as `backup verify` and
 //! `snapshot inspect` read them.
 
 use std::path::Path;
@@ -19,10 +19,8 @@ fn content<'a>(path: &Path, whole: &'a [u8], changes: &'a [Change]) -> Option<&'
     change.map_or(Some(whole), |(_, content)| content.as_deref())
 }
 
-/// An exported point: whatever opens says the same, of the same bundles.
-///
-/// # Panics
-/// When it is not whole.
+/// Sweeps an export. Any variant that is accepted must describe the same backup and bundles. Panics
+/// if the file is already damaged.
 pub async fn sweep_export(path: &Path, scratch: &Path, step: usize) -> Row {
     let env = Env::system();
     let bytes = std::fs::read(path).expect("an export");
@@ -63,10 +61,7 @@ pub async fn sweep_export(path: &Path, scratch: &Path, step: usize) -> Row {
     row
 }
 
-/// A fleet's snapshot.
-///
-/// # Panics
-/// When it is not whole.
+/// Sweeps a coordinator snapshot. Panics if the file is already damaged.
 #[must_use]
 pub fn sweep_snapshot(path: &Path, step: usize) -> Row {
     let bytes = std::fs::read(path).expect("a snapshot");

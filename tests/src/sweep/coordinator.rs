@@ -1,5 +1,5 @@
-//! A coordinator's data directory: what a real one left, read by the storage code as a start reads
-//! it, over a disk in memory where one file of it is changed.
+//! Corruption sweep of a real coordinator's data directory. The files are copied to an in-memory
+//! disk, damaged one at a time, and read with the storage code that runs at startup.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -19,19 +19,19 @@ use storage::spawn::Driver;
 
 use super::{Change, Row, Subject, Verdict, files_below};
 
-/// What a start knows of itself once it has read its directory.
+/// The Raft state that a coordinator loads from its directory at startup.
 #[derive(Debug, Clone, PartialEq, Eq)]
 struct Reading {
     vote: String,
     entries: BTreeMap<u64, String>,
-    /// What the newest good snapshot covers, and its digest.
+    /// Last index and digest of the newest valid snapshot.
     snapshot: Option<(u64, String)>,
     last: Option<u64>,
 }
 
 impl Reading {
-    /// Whether nothing that `before` knew is gone or another: what the log does not have is in a
-    /// snapshot that was there.
+    /// Describes any state in `before` that is now missing or different. Entries may be missing
+    /// from the log only if one of the original snapshots covers them.
     fn lacks(&self, before: &Self, snapshots: &BTreeMap<u64, String>) -> Option<String> {
         if self.vote != before.vote {
             return Some(format!("the vote was {} and is {}", before.vote, self.vote));
@@ -64,7 +64,7 @@ fn chain(error: &dyn std::error::Error) -> String {
 
 fn read(disk: &SimDisk, root: &Path, identity: HomeIdentity) -> Result<(Reading, usize), String> {
     let handed: Arc<dyn Disk> = Arc::new(disk.clone());
-    // As a start does: a directory that says it was never finished is made anew.
+    // As at startup, a directory that is marked as unfinished is recreated.
     let home = DataDir::open_or_create(handed, root, identity).map_err(|e| chain(&e))?;
     let log =
         RaftLogStore::open(&home, LogOptions::default(), Driver::Inline).map_err(|e| chain(&e))?;
@@ -80,7 +80,7 @@ fn read(disk: &SimDisk, root: &Path, identity: HomeIdentity) -> Result<(Reading,
     Ok((Reading { vote: format!("{:?}", contents.vote), entries, snapshot, last }, damaged.len()))
 }
 
-/// A stopped coordinator's directory in memory.
+/// An in-memory copy of a stopped coordinator's data directory.
 pub struct DataDirectory {
     root: PathBuf,
     identity: HomeIdentity,
@@ -91,17 +91,14 @@ pub struct DataDirectory {
 }
 
 impl DataDirectory {
-    /// Reads one of a coordinator that does not run.
-    ///
-    /// # Panics
-    /// When it is not whole.
+    /// Loads the directory of a stopped coordinator. Panics if it is damaged.
     #[must_use]
     pub fn load(root: &Path) -> Self {
         let home = DataDir::open_any(Arc::new(ReadOnlyDisk), root).expect("a data directory");
         let identity = home.identity();
         drop(home);
         let mut files = files_below(root);
-        // sled's are no part of this; what is prepared for the next segment is nothing but zeros.
+        // sled's files are swept separately, and the preallocated next segment contains only zeros.
         files.retain(|(path, _)| {
             !path.starts_with(root.join("ledger")) && !path.ends_with("NEXT.tmp")
         });
@@ -124,7 +121,7 @@ impl DataDirectory {
         let (before, damaged) = read(&disk.fork(), root, identity).expect("it is whole");
         assert_eq!(damaged, 0, "it is whole");
         let mut snapshots = BTreeMap::from_iter(before.snapshot.clone());
-        // The one before the newest, as it reads where the newest is not there.
+        // Also load the second-newest snapshot, as it would be read if the newest were missing.
         let stored: Vec<_> = files.iter().filter(|(p, _)| steps::kind(p) == "snapshot").collect();
         if let [.., older, newest] = &stored[..] {
             let only = SimDisk::new();
@@ -160,7 +157,7 @@ impl DataDirectory {
         }
     }
 
-    /// The files of a kind, each with what it can be swapped with.
+    /// Returns the files of one kind, each paired with another file to swap it with.
     fn subjects(&self, kind: &str) -> Vec<Subject> {
         let files: Vec<_> = self.files.iter().filter(|(p, _)| steps::kind(p) == kind).collect();
         let count = files.len();
@@ -173,7 +170,8 @@ impl DataDirectory {
             .collect()
     }
 
-    /// HOME, marker, segments and snapshots. `earlier` is the same directory as it was before.
+    /// Sweeps `HOME`, the marker, log segments and snapshots. `earlier` is an older copy of the
+    /// same directory.
     #[must_use]
     pub fn sweep_state(&self, earlier: &Self, step: usize) -> Vec<Row> {
         let mut rows = Vec::new();
@@ -191,7 +189,7 @@ impl DataDirectory {
         rows
     }
 
-    /// What a file was at the time of this directory.
+    /// Returns a file's contents in this copy of the directory, for use as older versions.
     fn older_than(&self, inside: &Path) -> Vec<Vec<u8>> {
         let found = self.files.iter().find(|(path, _)| path.strip_prefix(&self.root) == Ok(inside));
         let mut older: Vec<Vec<u8>> = found.map(|(_, bytes)| bytes.clone()).into_iter().collect();
@@ -215,7 +213,7 @@ impl DataDirectory {
         }
     }
 
-    /// Bundles, held ones and uploads cut off: a copy that is bad is never read as good.
+    /// Sweeps the stored bundles. A damaged copy must never be read as valid.
     #[must_use]
     pub fn sweep_bundles(&self, step: usize) -> Row {
         let mut row = Row::of("bundle");
@@ -254,7 +252,7 @@ impl DataDirectory {
         row
     }
 
-    /// Closed segments of the audit log, each read by the hash that it must end with.
+    /// Sweeps the closed audit log segments. Each is verified against its expected final hash.
     #[must_use]
     pub fn sweep_audit(&self, step: usize) -> Row {
         let mut row = Row::of("audit segment");
@@ -275,7 +273,7 @@ impl DataDirectory {
     }
 }
 
-/// HOME as it was while the directory was made.
+/// Returns the contents of `HOME` while the directory is still being created.
 fn unfinished_home(identity: HomeIdentity) -> Vec<u8> {
     let disk = SimDisk::new();
     let root = Path::new("/unfinished");
@@ -284,22 +282,19 @@ fn unfinished_home(identity: HomeIdentity) -> Vec<u8> {
     disk.content(&root.join("HOME")).expect("HOME is written first")
 }
 
-/// Headers and trailers of a long file.
+/// Returns the header and trailer ranges of a long file.
 fn fields_of(kind: &str, bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
     let mut fields = vec![0..512, bytes.len().saturating_sub(512)..bytes.len()];
     if kind == "segment" {
-        // Every frame, with the header of its first record.
+        // Include every frame header and the header of its first record.
         let frames = bytes.windows(4).enumerate().filter(|(_, window)| window == b"SRWF");
         fields.extend(frames.map(|(at, _)| at..at + 80));
     }
     fields
 }
 
-/// The ledger, on a real disk, since sled has its own way to it: whatever was done to its files, what
-/// it says after a start is what the bundle files say.
-///
-/// # Panics
-/// When there is no room for a copy.
+/// Sweeps the ledger on a real disk, because sled does its own I/O. After any damage, the ledger
+/// must match the bundle files once it has been rebuilt at startup.
 #[must_use]
 pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> Row {
     let mut row = Row::of("ledger");
@@ -314,7 +309,7 @@ pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> Row {
     for (path, bytes) in &whole {
         let inside = path.strip_prefix(data).expect("below it").to_owned();
         let mut subject = Subject::new(&inside, bytes.clone());
-        // Not one byte after the other: every look is a start of sled.
+        // Sample the bytes, because every check has to start sled.
         subject.fields.push(0..64);
         let step = step * bytes.len().min(super::WHOLE_BYTES_MAX).div_ceil(200).max(1);
         row.sweep(&subject, step, |changes| {
@@ -340,7 +335,7 @@ pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> Row {
             match rows {
                 Err(_) => Verdict::Refused,
                 Ok(rows) if rows != expected => Verdict::Unnoticed("other bundles".to_owned()),
-                // Also after an orderly stop it may lack what came last.
+                // The ledger may lack its latest writes even after a clean shutdown.
                 Ok(_) if changes.is_empty() => Verdict::Harmless,
                 Ok(_) if report.added + report.removed > 0 => Verdict::Repaired,
                 Ok(_) => Verdict::Harmless,

@@ -1,5 +1,7 @@
-//! Damage under real nodes: a file of a stopped one is changed, and it refuses to start or is whole
-//! again by itself; copies of bundles on a running one are changed, and each is repaired from a peer.
+//! Corruption sweep against real coordinator processes.
+//!
+//! A stopped node with a damaged file must refuse to start or repair itself. A running node must
+//! repair each damaged bundle from a peer.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -15,10 +17,11 @@ use crate::raw::scrub;
 use crate::wait::{until, until_in, until_so};
 use crate::{Answer, Fleet};
 
-/// One fault of each sort for a file: a byte in its middle, cut short, gone.
+/// Returns one fault of each class for a file: a flipped bit in the middle, truncation, and
+/// deletion.
 fn few(subject: &Subject) -> Vec<(String, Option<Vec<u8>>)> {
     let used = subject.bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-    // Where something is, that a flipped bit changes.
+    // Pick a nonzero byte, so that the flipped bit affects actual data.
     let middle = (0..=used / 2).rev().find(|at| subject.bytes[*at] != 0).unwrap_or(0);
     let mut flipped = subject.bytes.clone();
     if let Some(byte) = flipped.get_mut(middle) {
@@ -31,10 +34,9 @@ fn few(subject: &Subject) -> Vec<(String, Option<Vec<u8>>)> {
     ]
 }
 
-/// Damages one file of each kind of a stopped node, three ways each, and starts it.
+/// Damages one file of each kind on a stopped node, in three ways each, and starts the node.
 ///
-/// # Panics
-/// When a node neither refuses nor serves, or lacks something that it had.
+/// Panics if the node neither refuses to start nor serves requests, or if it has lost data.
 pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<Row> {
     let mut rows: Vec<Row> = Vec::new();
     let kept = fleet.scratch("kept").join("data");
@@ -57,7 +59,7 @@ pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<Row> {
         let mut row = Row::of(&format!("{kind}, on a real node"));
         row.files = 1;
         for number in 0..3 {
-            // Of segments and snapshots the newest there is now: files come in order.
+            // Files are sorted, so this picks the newest segment or snapshot.
             let mut files = files_below(&data);
             files.retain(|(path, _)| kind_of(path) == kind);
             let found = if kind == "ledger" { files.into_iter().next() } else { files.pop() };
@@ -73,7 +75,8 @@ pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<Row> {
                 std::fs::remove_dir_all(&data).expect("removed");
                 copy_tree(&kept, &data);
             } else {
-                // What it promised meanwhile is not to be forgotten.
+                // Take a new copy, so that a later restore does not lose what the node has
+                // acknowledged since.
                 stop_and_keep(fleet).await;
             }
             row.count(&fault, verdict);
@@ -84,7 +87,7 @@ pub async fn sweep_stopped(fleet: &mut Fleet, id: u64) -> Vec<Row> {
     rows
 }
 
-/// Starts a node whose directory was damaged, and says what it made of it.
+/// Starts a node with a damaged directory and classifies the outcome.
 async fn start(fleet: &mut Fleet, id: u64) -> Verdict {
     fleet.node_mut(id).start();
     let viewer = fleet.operator(Role::Viewer);
@@ -116,10 +119,8 @@ async fn start(fleet: &mut Fleet, id: u64) -> Verdict {
     Verdict::Repaired
 }
 
-/// A node whose log was damaged and refused: removed, and another taken in its place, which holds all.
-///
-/// # Panics
-/// When that does not succeed.
+/// Replaces a node that refused to start because of a damaged log, and waits until the new node has
+/// all bundles. Returns the new node's ID.
 pub async fn rejoin(fleet: &mut Fleet, id: u64) -> u64 {
     let admin = fleet.admin_cli();
     admin.json(&["node", "remove", &format!("coordinator-{id}")]).await;
@@ -133,11 +134,8 @@ pub async fn rejoin(fleet: &mut Fleet, id: u64) -> u64 {
     new
 }
 
-/// Damages every bundle on a running node, each another way, and has it scrubbed: each must be again what
-/// it was. Repeated `rounds` times with other faults.
-///
-/// # Panics
-/// When a scrub fails.
+/// Damages every bundle on a running node with varying faults, runs a scrub, and checks that each
+/// bundle is repaired. Repeats this `rounds` times with different faults.
 pub async fn sweep_bundles(fleet: &Fleet, id: u64, rounds: usize) -> Row {
     let mut row = Row::of("bundle, on a running node with good peers");
     let files: Vec<(PathBuf, Vec<u8>)> = bundle_files(fleet, id)
@@ -154,7 +152,7 @@ pub async fn sweep_bundles(fleet: &Fleet, id: u64, rounds: usize) -> Row {
         for (number, (path, bytes)) in files.iter().enumerate() {
             let mut subject = Subject::new(path, bytes.clone());
             subject.other = Some(files[(number + 1) % files.len()].clone());
-            // Every other class in its turn; of changed bytes one of many.
+            // Rotate through the fault classes, with only a sample of the single-byte faults.
             let mut faults = subject.faults(bytes.len().div_ceil(16));
             faults.retain(|(name, changes)| changes.len() == 1 && !name.starts_with("twice"));
             let (fault, changes) = faults.swap_remove((round * 7 + number) % faults.len());

@@ -1,4 +1,5 @@
-//! The whole sweep: a real fleet and a real agent make the files, then each kind is damaged.
+//! The full corruption sweep: a real fleet and agent produce the files, and then each kind of file
+//! is damaged.
 
 use std::collections::BTreeSet;
 use std::path::Path;
@@ -11,13 +12,16 @@ use crate::points::{copy_tree, noise};
 use crate::wait::until_so;
 use crate::{Agent, Fleet, Settings};
 
-/// Files of a coordinator that hold nothing a reader needs: a lock, zeros for the next segment, room for a full
-/// disk, how full it was, and names that a start makes anew, of which one that is missing or wrong costs nothing
-/// (`nodes` damages them). Marks are told again by the leader, and their own test changes every byte.
+/// Coordinator files that this sweep skips because readers do not depend on them.
+///
+/// They include the lock, the preallocated next segment, the disk space reserve and the disk usage
+/// samples. Pending names are recreated at startup, so a missing or wrong one is harmless (`nodes`
+/// damages them). The leader resends marks, and their own test corrupts every byte.
 const EMPTY: [&str; 7] =
     ["LOCK", "history", "marks", "next segment", "pending names", "reserve", "space samples"];
-/// What an agent's directory may hold, and who damages it. What is not in [`agent::sweep_directory`] is
-/// a cache or notes that begin anew, a list for people, or no file of the product's.
+/// All entries that an agent's directory may contain. Those that [`agent::sweep_directory`] does
+/// not cover are caches or state that is rebuilt, lists for users, or files that the product does
+/// not own.
 const OF_AN_AGENT: [&str; 16] = [
     "kek.key",
     "signing.key",
@@ -37,19 +41,17 @@ const OF_AN_AGENT: [&str; 16] = [
     "notices",
 ];
 
-/// What the sweep found.
+/// Results of the full sweep.
 #[derive(Debug)]
 pub struct Swept {
-    /// A row for each kind of file.
+    /// One row per kind of file.
     pub rows: Vec<Row>,
-    /// Files of a kind that nobody damages.
+    /// Kinds of file that exist but that no sweep covers.
     pub unknown: Vec<String>,
 }
 
-/// Makes every kind of file and damages it in every way; of changed bytes one of `step`.
-///
-/// # Panics
-/// When the fleet does not work.
+/// Creates every kind of file and injects every fault. Only every `step`-th single-byte fault is
+/// included.
 pub async fn run(step: usize) -> Swept {
     let settings =
         Settings { snapshot_every_entries: 15, snapshot_keep_entries: 3, ..Settings::default() };
@@ -104,7 +106,7 @@ pub async fn run(step: usize) -> Swept {
     rows.extend(agent::sweep_recovery(&secret, &public, &share, step));
     rows.push(archives::sweep_export(&export, &scratch, step).await);
     rows.push(archives::sweep_snapshot(&saved, step));
-    // A fleet closes its first segment of the audit log after a thousand acts.
+    // The first audit log segment is only closed after a thousand audit events.
     rows.retain(|row| row.kind != "audit segment" || row.files > 0);
 
     let swept: BTreeSet<&str> = rows.iter().map(|row| row.kind.as_str()).collect();

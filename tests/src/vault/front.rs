@@ -1,5 +1,5 @@
-//! What stands before a node of Vault: passes everything on, and hands a test the snapshots that it asks for while they
-//! are on their way.
+//! A proxy in front of a Vault node. It forwards all requests, and lets a test intercept snapshot
+//! downloads in flight.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -10,16 +10,16 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::ports::Port;
 use crate::web::{self, Answer, Parts};
 
-/// An answer of which the server has said 200, and the client has heard nothing else.
+/// An intercepted response with status 200, whose body has not been forwarded to the client yet.
 pub struct Flowing {
-    /// What the server sends.
+    /// The response from the server.
     pub from: reqwest::Response,
-    /// What the client gets.
+    /// Sender for the body that the client receives.
     pub to: Parts,
 }
 
 impl Flowing {
-    /// Passes on one part; says whether there was one.
+    /// Forwards one chunk. Returns whether a chunk was forwarded.
     pub async fn step(&mut self) -> bool {
         match self.from.chunk().await.map_err(std::io::Error::other).transpose() {
             Some(part) => part.is_ok() & self.to.send(part).await.is_ok(),
@@ -27,7 +27,7 @@ impl Flowing {
         }
     }
 
-    /// Passes on the rest.
+    /// Forwards the rest of the body.
     pub async fn pass(mut self) {
         while self.step().await {}
     }
@@ -35,15 +35,15 @@ impl Flowing {
 
 #[derive(Default)]
 struct Seen {
-    /// Each for a path.
+    /// Pending interceptions, each with its request path.
     waiting: Vec<(String, oneshot::Sender<Flowing>)>,
-    /// Method and path of each call about snapshots.
+    /// Method and path of each snapshot request.
     calls: Vec<String>,
-    /// What is answered in Vault's place to whoever restores.
+    /// Whether the proxy fails restore requests instead of forwarding them.
     refuses_restores: bool,
 }
 
-/// What all fronts of one Vault share.
+/// Handle to the state that all proxies of one Vault cluster share.
 #[derive(Clone, Default)]
 pub struct Tap(Arc<Mutex<Seen>>);
 
@@ -52,13 +52,13 @@ impl Tap {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// The next snapshot that nobody has asked for yet.
+    /// Intercepts the next snapshot download that has not started yet.
     #[must_use]
     pub fn next(&self) -> oneshot::Receiver<Flowing> {
         self.next_read("sys/storage/raft/snapshot")
     }
 
-    /// The same of any other answer to GET.
+    /// Intercepts the next successful GET response for `path`.
     #[must_use]
     pub fn next_read(&self, path: &str) -> oneshot::Receiver<Flowing> {
         let (sender, receiver) = oneshot::channel();
@@ -66,13 +66,13 @@ impl Tap {
         receiver
     }
 
-    /// The calls about snapshots since this was last asked, as `GET snapshot`.
+    /// Returns and clears the recorded snapshot requests, formatted like `GET snapshot`.
     #[must_use]
     pub fn calls(&self) -> Vec<String> {
         std::mem::take(&mut self.seen().calls)
     }
 
-    /// Has restores fail as those do whose body comes too slowly.
+    /// Makes restores fail with the error that Vault returns when the body arrives too slowly.
     pub fn refuse_restores(&self, refuses: bool) {
         self.seen().refuses_restores = refuses;
     }

@@ -1,4 +1,5 @@
-//! Snapshots of a Vault that never ran, written after `docs/vault.md`: of any size, and in OpenBao's layout.
+//! Generates synthetic Vault snapshots from the format in `docs/vault.md`. They can have any size
+//! and can use OpenBao's layout.
 
 use std::io::{self, Read, Write};
 
@@ -30,7 +31,8 @@ struct Wrapped {
     sealed: Vec<u8>,
 }
 
-/// The same for the same text, as an entry stays that nobody writes.
+/// Encrypts deterministically, because a real entry's ciphertext does not change unless it is
+/// rewritten.
 fn seal(key: &[u8; 32], associated: &str, plain: &[u8]) -> Vec<u8> {
     let digest = Sha256::digest_parts(&[associated.as_bytes(), &plain[..plain.len().min(64)]]);
     let nonce: [u8; 12] = std::array::from_fn(|place| digest[place]);
@@ -46,7 +48,7 @@ fn wrap(plain: &[u8]) -> Vec<u8> {
     Wrapped { sealed: seal(&UNSEAL_KEY, "", plain) }.encode_to_vec()
 }
 
-/// A record whose value is as it is given.
+/// Encodes a record with an unencrypted value.
 #[must_use]
 pub fn clear(key: &str, value: Vec<u8>) -> Vec<u8> {
     Entry { key: key.to_owned(), value }.encode_length_delimited_to_vec()
@@ -56,13 +58,13 @@ fn under(barrier: &[u8; 32], key: &str, plain: &[u8]) -> Vec<u8> {
     clear(key, [&[0, 0, 0, 1, 2][..], &seal(barrier, key, plain)].concat())
 }
 
-/// A record behind the barrier.
+/// Encodes a record that is encrypted with the barrier key.
 #[must_use]
 pub fn sealed(key: &str, plain: impl AsRef<[u8]>) -> Vec<u8> {
     under(&BARRIER_KEY, key, plain.as_ref())
 }
 
-/// The records that every Vault has, but for its mounts.
+/// Returns the records that every Vault has, except for the mount table.
 #[must_use]
 pub fn core() -> Vec<Vec<u8>> {
     let keyring = json!({"Keys": [{"Term": 1, "Value": BASE64_STANDARD.encode(BARRIER_KEY)}]});
@@ -75,7 +77,7 @@ pub fn core() -> Vec<Vec<u8>> {
     ]
 }
 
-/// An engine of kv version 1 in a table of mounts.
+/// Returns a mount table entry for a KV version 1 engine.
 #[must_use]
 pub fn mount(path: &str, uuid: &str, namespace: &str) -> Value {
     json!({"path": path, "type": "kv", "uuid": uuid, "namespace_id": namespace})
@@ -101,10 +103,7 @@ impl<I: Iterator<Item = Vec<u8>>> Read for Flowing<'_, I> {
     }
 }
 
-/// Writes the archive of a state of `bytes`, without ever holding it.
-///
-/// # Errors
-/// When it cannot be written.
+/// Streams a snapshot archive whose state has length `bytes`, without holding it in memory.
 pub fn write(to: impl Write, bytes: u64, records: impl Iterator<Item = Vec<u8>>) -> io::Result<()> {
     let mut tar = tar::Builder::new(GzEncoder::new(to, Compression::none()));
     let mut add = |name: &str, size: u64, from: &mut dyn Read| {
@@ -125,16 +124,13 @@ pub fn write(to: impl Write, bytes: u64, records: impl Iterator<Item = Vec<u8>>)
     let [of_meta, of_state] = [Sha256::digest(&meta), sum.finalize()].map(hex::encode);
     let sums = format!("{of_meta}  meta.json\n{of_state}  state.bin\n");
     add("SHA256SUMS", sums.len() as u64, &mut sums.as_bytes())?;
-    // In the other order, as Vault has them now and then.
+    // Use the reverse order, as Vault sometimes does.
     let sealed = wrap(format!("{of_state}  state.bin\n{of_meta}  meta.json\n").as_bytes());
     add("SHA256SUMS.sealed", sealed.len() as u64, &mut &sealed[..])?;
     tar.into_inner()?.finish()?.flush()
 }
 
-/// The archive of these records behind those of [`core()`].
-///
-/// # Panics
-/// Never: it is written into memory.
+/// Returns an archive of the records from [`core()`] followed by `records`.
 #[must_use]
 pub fn archive(records: Vec<Vec<u8>>) -> Vec<u8> {
     let (records, mut archive) = ([core(), records].concat(), Vec::new());

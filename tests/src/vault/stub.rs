@@ -1,4 +1,5 @@
-//! A server that says of itself what a test wants, and gives any bytes as Vault's snapshot.
+//! A stub Vault server that reports whatever status a test configures and serves arbitrary bytes as
+//! a snapshot.
 
 use std::io::{self, BufWriter, Write};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -13,21 +14,21 @@ use crate::web::{self, Answer, Parts};
 /// Writes a snapshot.
 pub type Writer = Arc<dyn Fn(&mut dyn Write) -> io::Result<()> + Send + Sync>;
 
-/// How it behaves.
+/// The stub's behavior.
 pub struct Conduct {
-    /// What it sends.
+    /// Generates the snapshot to serve.
     pub snapshot: Writer,
-    /// Whether it loses its office with each snapshot, and is elected again.
+    /// Whether the stub loses leadership and is reelected with every snapshot.
     pub is_reelected: bool,
-    /// Whether it says that it leads, and takes no write.
+    /// Whether the stub claims to be the leader but rejects all writes.
     pub is_deposed: bool,
-    /// Whether it says yes to a canary, which no snapshot of its has.
+    /// Whether the stub accepts canary writes, which never appear in its snapshots.
     pub takes_canaries: bool,
-    /// How many snapshots it was asked for.
+    /// Number of snapshot requests received.
     pub asked: u64,
 }
 
-/// It serves until it is dropped.
+/// A stub server that runs until it is dropped.
 pub struct Stub {
     port: Port,
     conduct: Arc<Mutex<Conduct>>,
@@ -47,7 +48,7 @@ impl Write for Sent {
     }
 }
 
-/// What writes these bytes.
+/// Returns a snapshot writer that writes these bytes.
 #[must_use]
 pub fn these(bytes: Vec<u8>) -> Writer {
     Arc::new(move |to| to.write_all(&bytes))
@@ -78,7 +79,7 @@ fn answer(conduct: &mut Conduct, path: &str) -> Answer {
 }
 
 impl Stub {
-    /// One that leads for good, and whose token has no cubbyhole.
+    /// Starts a stub that stays the leader and denies cubbyhole access.
     pub async fn start(snapshot: Writer) -> Self {
         let conduct = Conduct {
             snapshot,
@@ -96,13 +97,13 @@ impl Stub {
         Self { _serving: serving.await, port, conduct }
     }
 
-    /// With its scheme.
+    /// Returns the stub's URL.
     #[must_use]
     pub fn address(&self) -> String {
         format!("http://{}", self.port.address())
     }
 
-    /// To be looked at, or changed.
+    /// Locks the stub's behavior for reading or changing.
     pub fn conduct(&self) -> MutexGuard<'_, Conduct> {
         self.conduct.lock().unwrap_or_else(PoisonError::into_inner)
     }

@@ -1,4 +1,5 @@
-//! The two forms in which Vault seals with AES-256-GCM: what its seal wraps, and the entries behind its barrier.
+//! Decrypts Vault's two AES-256-GCM formats: values wrapped by the seal, and entries encrypted by
+//! the barrier.
 
 use std::collections::BTreeMap;
 
@@ -14,7 +15,7 @@ use super::outline::KEYRING;
 
 pub(super) type Plain = Zeroizing<Vec<u8>>;
 
-/// Opens a nonce, ciphertext and tag.
+/// Decrypts a concatenation of nonce, ciphertext and tag.
 fn open(cipher: &Aes256Gcm, associated: &[u8], sealed: &[u8]) -> Option<Plain> {
     let (nonce, rest) = sealed.split_first_chunk::<12>()?;
     let (text, tag) = rest.split_last_chunk::<16>()?;
@@ -24,7 +25,7 @@ fn open(cipher: &Aes256Gcm, associated: &[u8], sealed: &[u8]) -> Option<Plain> {
     Some(plain)
 }
 
-/// What a seal made of something.
+/// A value encrypted by Vault's seal.
 #[derive(Message)]
 pub(super) struct Wrapped {
     #[prost(bytes = "vec", tag = "1")]
@@ -44,13 +45,13 @@ impl Wrapped {
         self.key.map(|key| key.id).filter(|id| !id.is_empty())
     }
 
-    /// Opens one with the key that unseal keys combine to.
+    /// Decrypts a wrapped value with the combined unseal key.
     pub(super) fn open(bytes: &[u8], key: &[u8]) -> Option<Plain> {
         open(&Aes256Gcm::new_from_slice(key).ok()?, &[], &Self::decode(bytes).ok()?.sealed)
     }
 }
 
-/// The keys of the barrier, by their terms.
+/// The barrier's keys, by term.
 pub(super) struct Barrier(BTreeMap<u32, Aes256Gcm>);
 
 #[derive(Deserialize)]
@@ -71,7 +72,7 @@ pub(super) fn from_base64(text: &str) -> Option<Plain> {
     BASE64_STANDARD.decode(text).ok().map(Zeroizing::new)
 }
 
-/// Of an entry: its term, what is authenticated with it, and the rest.
+/// Splits an entry into its term, associated data and encrypted payload.
 fn parts<'e>(key: &'e str, value: &'e [u8]) -> Option<(u32, &'e [u8], &'e [u8])> {
     let ([a, b, c, d, version], sealed) = value.split_first_chunk()?;
     let associated = match version {
@@ -97,7 +98,7 @@ impl Barrier {
         self.0.keys().copied().collect()
     }
 
-    /// Whether an entry says that it is sealed under one of these keys.
+    /// Returns whether the entry's header names a term of this keyring.
     pub(super) fn is_for(&self, key: &str, value: &[u8]) -> bool {
         parts(key, value).is_some_and(|(term, ..)| self.0.contains_key(&term))
     }

@@ -1,5 +1,7 @@
-//! A Vault that its keys opened: every entry was authenticated, and its mounts and secrets are known. Values stay in
-//! the snapshot until somebody asks for them, so that memory grows with names and not with bytes.
+//! Decrypts a Vault snapshot, authenticates every entry, and indexes its mounts and secrets.
+//!
+//! Values are read from the snapshot on demand, so memory use grows with the number of names and
+//! not with the data size.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -16,48 +18,44 @@ use crate::{Flaw, Mark, mark};
 
 const SHUT: Flaw = Flaw::Damaged("an entry cannot be decrypted with the snapshot's keyring");
 
-/// What a Vault holds, without values.
+/// The contents of a Vault, without secret values.
 #[derive(Default)]
 pub struct Catalog {
-    /// By their paths.
+    /// Mounts, sorted by path.
     pub mounts: Vec<Mount>,
-    /// By their paths, which begin with their mount's.
+    /// Secrets by path, including the mount path.
     pub secrets: BTreeMap<String, Secret>,
-    /// Entries that opened.
+    /// Number of entries that were decrypted.
     pub opened: u64,
-    /// Entries of namespaces with seals of their own.
+    /// Number of entries skipped because their namespace has its own seal.
     pub unopened: u64,
-    /// The terms of the barrier's keys.
+    /// Terms of the barrier's keys.
     pub terms: Vec<u32>,
-    /// As `sys/health` has it.
+    /// Cluster ID, as reported by `sys/health`.
     pub cluster_id: Option<String>,
 }
 
-/// A Vault in a snapshot, proved by its keys.
+/// A Vault snapshot that was decrypted and authenticated with its unseal keys.
 pub struct Opened {
-    /// What is in it.
     pub catalog: Catalog,
-    /// Of the keys that were given, those that are its.
+    /// The provided unseal keys that belong to this Vault.
     pub shares: Vec<Share>,
     outline: Outline,
     barrier: Barrier,
-    /// Of versioned engines, by their paths.
+    /// Salts of the KV v2 engines, by mount path.
     salts: HashMap<String, Plain>,
 }
 
 impl Outline {
-    /// Those of these keys that are its, where they are enough. Reads nothing again.
-    ///
-    /// # Errors
-    /// Why they do not open it.
+    /// Returns the keys that belong to this Vault, or an error if they are not enough to unseal it.
+    /// Does not reread the snapshot.
     pub fn fitting(&self, keys: &Keys) -> Result<Vec<Share>, OpenError> {
         Ok(self.unseal(keys)?.shares)
     }
 
-    /// Opens the keyring, the sealed sums, and every entry.
+    /// Decrypts the keyring, the sealed checksums and every entry.
     ///
-    /// # Errors
-    /// When the keys are not its, or something does not open although they are.
+    /// Fails if the keys are wrong, or if any data cannot be decrypted with the correct keys.
     pub fn open(&self, keys: &Keys) -> Result<Opened, OpenError> {
         let Unsealed { barrier, key, shares } = self.unseal(keys)?;
         let archive = &self.snapshot.archive;
@@ -83,22 +81,24 @@ impl Outline {
     }
 }
 
-/// Vault writes the sums twice, to be sealed and to be read, each time in an order that it draws.
+/// Returns the checksum lines as a set. Vault writes the sealed and the plaintext checksums
+/// separately, each in random order.
 fn lines(sums: &[u8]) -> BTreeSet<&[u8]> {
     sums.split(|byte| *byte == b'\n').collect()
 }
 
-/// Beside these Vault keeps a few things in clear, which differ from version to version.
+/// Returns whether the entry must be encrypted. Outside these prefixes, Vault stores a few
+/// plaintext entries that vary by version.
 fn is_behind_barrier(key: &str) -> bool {
     ["logical/", "auth/", "sys/"].iter().any(|folder| within(key).1.starts_with(folder))
 }
 
 struct Reading {
     catalog: Catalog,
-    /// Places among the mounts.
+    /// Index into the mounts, by storage prefix.
     by_storage: HashMap<String, usize>,
     salts: HashMap<String, Plain>,
-    /// The marks of versions' values, by the marks of their mounts and names.
+    /// Fingerprints of version values, keyed by the fingerprint of mount path and entry name.
     values: HashMap<Mark, Mark>,
     taken: u64,
 }
@@ -173,7 +173,7 @@ impl Reading {
                 let name = kv::version_name(salt, &path[secret.mount.len()..], version.number);
                 match self.values.get(&mark(&[secret.mount.as_bytes(), name.as_bytes()])) {
                     Some(value) if version.state != State::Destroyed => values.push(*value),
-                    // Who deletes a secret for good deletes its versions first.
+                    // Permanently deleting a secret deletes its versions first.
                     Some(_) | None => version.state = State::Destroyed,
                 }
             }
@@ -185,17 +185,16 @@ impl Reading {
 }
 
 impl Opened {
-    /// What is seen of it without keys.
+    /// Returns the information that is readable without keys.
     #[must_use]
     pub const fn outline(&self) -> &Outline {
         &self.outline
     }
 
-    /// The secrets at these paths with the values of all their versions that are not destroyed. Reads the snapshot
-    /// once more.
+    /// Returns the secrets at `paths` with the values of all versions that are not destroyed.
+    /// Rereads the snapshot.
     ///
-    /// # Errors
-    /// When it cannot be read again, or a value is no JSON.
+    /// Fails if a value is missing or is not JSON.
     pub fn secrets<'p>(
         &self,
         paths: impl IntoIterator<Item = &'p str>,

@@ -1,4 +1,4 @@
-//! How two states of a secret differ. Values are in what this gives only where it says so.
+//! Compares two states of a Vault secret. Results include secret values only where documented.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -7,17 +7,17 @@ use serde_json::value::RawValue;
 
 use super::secret::Secret;
 
-/// A field that is otherwise than it was.
+/// A field that differs between two states of a secret.
 #[derive(Serialize)]
 pub struct FieldChange {
-    /// Its name.
+    /// Field name.
     pub field: String,
     /// `added`, `removed` or `changed`.
     pub change: &'static str,
-    /// Its value before.
+    /// Previous value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub old: Option<Box<RawValue>>,
-    /// Its value after.
+    /// New value.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub new: Option<Box<RawValue>>,
 }
@@ -26,7 +26,8 @@ fn fields(data: Option<&RawValue>) -> BTreeMap<String, Box<RawValue>> {
     data.and_then(|data| serde_json::from_str(data.get()).ok()).unwrap_or_default()
 }
 
-/// Whether two values are the same. Numbers are compared as they are written: no float has room for all of them.
+/// Compares two JSON values. Numbers are compared as text, because a float cannot represent all of
+/// them.
 #[must_use]
 pub fn is_same(one: &RawValue, other: &RawValue) -> bool {
     fn both<'v, T: serde::Deserialize<'v>>(values: [&'v RawValue; 2]) -> Option<(T, T)> {
@@ -46,7 +47,7 @@ pub fn is_same(one: &RawValue, other: &RawValue) -> bool {
     }
 }
 
-/// The fields that differ, with their values where `with_values` says so.
+/// Returns the fields that differ, including their values if `with_values` is set.
 #[must_use]
 pub fn field_changes(
     old: Option<&RawValue>,
@@ -69,7 +70,7 @@ pub fn field_changes(
     names.into_iter().filter_map(change).collect()
 }
 
-/// What differs beside values, a phrase each.
+/// Describes the differences other than values, one phrase each.
 #[must_use]
 pub fn changes(old: &Secret, new: &Secret) -> Vec<String> {
     let mut changes = Vec::new();

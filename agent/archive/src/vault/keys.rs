@@ -1,5 +1,5 @@
-//! Unseal keys as people have them: what `vault operator init` printed, an unsealer's Secret, or lines. What is wrong
-//! is told by its place, never by its text.
+//! Parses unseal keys from `vault operator init` output, an unsealer's Kubernetes Secret, or plain
+//! lines of text. Errors give the location of an invalid key, never its content.
 
 use base64::Engine;
 use base64::prelude::{BASE64_STANDARD_NO_PAD, BASE64_URL_SAFE_NO_PAD};
@@ -9,7 +9,8 @@ use zeroize::Zeroizing;
 
 use super::barrier::from_base64;
 
-/// Of what `init` and `rekey` print as JSON or YAML: the same keys, each time in two spellings.
+/// Key list fields in the JSON or YAML output of `init` and `rekey`. Each command prints the same
+/// keys in two encodings.
 const LISTS: [&str; 4] = ["unseal_keys_hex", "keys", "unseal_keys_b64", "keys_base64"];
 const RECOVERY_LISTS: [&str; 4] =
     ["recovery_keys_hex", "recovery_keys", "recovery_keys_b64", "recovery_keys_base64"];
@@ -17,48 +18,44 @@ const RECOVERY_LISTS: [&str; 4] =
 /// One unseal key.
 #[derive(Clone)]
 pub struct Share {
-    /// Where it was found, for people.
+    /// Human-readable origin of the key.
     pub place: String,
     pub(super) bytes: Zeroizing<Vec<u8>>,
 }
 
 impl Share {
-    /// As Vault takes it.
+    /// Returns the key in hex, as Vault accepts it.
     #[must_use]
     pub fn hex(&self) -> Zeroizing<String> {
         Zeroizing::new(hex::encode(&self.bytes))
     }
 }
 
-/// Unseal keys of any number of Vaults and generations, with what stood beside them.
+/// Unseal keys from any number of Vaults and generations, and the credentials found with them.
 #[derive(Clone, Default)]
 pub struct Keys {
-    /// In the order in which they were found.
+    /// Unseal keys, in the order found.
     pub shares: Vec<Share>,
-    /// The last one that was found.
+    /// The last root token found.
     pub root_token: Option<Zeroizing<String>>,
-    /// Whether there were recovery keys, which open nothing.
+    /// Whether the input had recovery keys, which cannot decrypt a snapshot.
     pub has_recovery_keys: bool,
 }
 
-/// Why something holds no keys.
+/// An error from parsing unseal keys.
 #[derive(Debug, thiserror::Error)]
 pub enum KeysError {
-    /// It holds none.
     #[error("no unseal keys found in {0}")]
     None(String),
-    /// Something that should be one is not.
     #[error("{place} is not a valid unseal key: {why}")]
     NoKey {
-        /// Where.
         place: String,
-        /// What it is.
         why: &'static str,
     },
 }
 
 impl KeysError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -69,10 +66,9 @@ impl KeysError {
 }
 
 impl Keys {
-    /// Adds those of a file, which people know as `place`.
+    /// Adds the keys in a file. `place` names the file in messages.
     ///
-    /// # Errors
-    /// When it has none, or something in place of one.
+    /// Fails if the file has no keys or an invalid key.
     pub fn add_file(&mut self, place: &str, bytes: &[u8]) -> Result<(), KeysError> {
         let before = self.shares.len();
         let text = Zeroizing::new(file_text(bytes).unwrap_or_default());
@@ -93,19 +89,19 @@ impl Keys {
         }
     }
 
-    /// Adds an entry of a Secret, or a file of a directory, if its name says that it is a key or the root token.
+    /// Adds a Secret entry or a file from a directory, if its name identifies it as a key or the
+    /// root token.
     ///
-    /// # Errors
-    /// When its name says so, and it is none.
+    /// Fails if the name indicates an unseal key but the value is not one.
     pub fn add_named(&mut self, place: &str, name: &str, value: &[u8]) -> Result<(), KeysError> {
         let text = Zeroizing::new(file_text(value).unwrap_or_default());
         let word = text.trim().trim_matches('"');
         let place = format!("{name} of {place}");
         let name = name.to_ascii_lowercase().replace('_', "-");
-        // Namespace and name of a Vault are part of each name: only the end tells.
+        // Entry names include the Vault's namespace and name, so only the suffix is significant.
         let stem = name.trim_end_matches(|c: char| c.is_ascii_digit() || c == '-');
         if word.starts_with('{') {
-            // A whole `init.json`, or something else.
+            // Either a complete `init.json` or unrelated JSON.
             return match self.add_file(&place, value) {
                 Err(KeysError::None(_)) => Ok(()),
                 added => added,
@@ -120,10 +116,7 @@ impl Keys {
         Ok(())
     }
 
-    /// Adds one in hex or base64.
-    ///
-    /// # Errors
-    /// When it is none.
+    /// Adds an unseal key in hex or base64.
     pub fn add_share(&mut self, place: String, text: &str) -> Result<(), KeysError> {
         let bare = text.trim().trim_end_matches('=');
         let readings = [
@@ -132,7 +125,7 @@ impl Keys {
             BASE64_URL_SAFE_NO_PAD.decode(bare).ok(),
         ];
         let mut readings = readings.into_iter().flatten().map(Zeroizing::new);
-        // One alone is the key itself; of several each has a byte more, which tells them apart.
+        // A single key has 32 bytes. Shamir shares have an extra byte that identifies the share.
         let Some(bytes) = readings.find(|bytes| matches!(bytes.len(), 32 | 33)) else {
             let why = match bare.len() {
                 _ if is_token(bare) => "it is a token",
@@ -147,14 +140,14 @@ impl Keys {
         Ok(())
     }
 
-    /// Takes all that others have.
+    /// Merges `others` into this set.
     pub fn extend(&mut self, others: Self) {
         self.shares.extend(others.shares);
         self.root_token = others.root_token.or(self.root_token.take());
         self.has_recovery_keys |= others.has_recovery_keys;
     }
 
-    /// Whether it is of a form that is known.
+    /// Adds the keys in a JSON or YAML document. Returns whether its format was recognized.
     fn add_document(&mut self, place: &str, document: &Value) -> Result<bool, KeysError> {
         let list = |name: &&str| document[name].as_array().filter(|list| !list.is_empty());
         if let Some(items) = list(&"items") {
@@ -186,7 +179,7 @@ impl Keys {
 
     fn add_lines(&mut self, place: &str, text: &str) -> Result<(), KeysError> {
         let lines = || (1..).zip(text.lines().map(str::trim));
-        // What `init` prints has sentences, too.
+        // The output of `init` also contains prose.
         let is_printed = lines().any(|(_, line)| labelled(line).is_some());
         for (number, line) in lines().filter(|(_, line)| !line.starts_with('#')) {
             let (label, rest) = match labelled(line) {
@@ -194,7 +187,7 @@ impl Keys {
                 None if is_printed => continue,
                 None => (String::new(), line),
             };
-            // Colours end with `m` or `ESC [0m`.
+            // Strip a trailing ANSI color code.
             let rest = rest.split('\x1b').next().unwrap_or_default();
             let words =
                 rest.split([' ', '\t', ',', ';', '"', '\'']).filter(|word| !word.is_empty());
@@ -212,7 +205,7 @@ impl Keys {
     }
 }
 
-/// As in `Unseal Key 1: …` and `Initial Root Token: …`.
+/// Splits a line such as `Unseal Key 1: …` or `Initial Root Token: …` into label and value.
 fn labelled(line: &str) -> Option<(String, &str)> {
     let (label, rest) = line.split_once(':')?;
     let label = label.to_ascii_lowercase();

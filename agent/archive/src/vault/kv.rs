@@ -1,5 +1,7 @@
-//! The entries of the versioned key-value engine. Their names are sealed or hashed; the value of each `metadata/` has
-//! the path, and the name of a version follows from that and the engine's salt.
+//! Decodes the storage entries of the KV v2 secrets engine.
+//!
+//! Entry names are encrypted or hashed. Each `metadata/` value contains the secret's path, and the
+//! entry name of a version is derived from that path and the engine's salt.
 
 use std::collections::BTreeMap;
 
@@ -64,7 +66,7 @@ fn keeping(max_versions: u32, cas_required: bool, after: Option<Duration>) -> Ke
     Keeping { max_versions, cas_required, delete_version_after: after.unwrap_or(0) }
 }
 
-/// What an engine's `config` says.
+/// Decodes an engine's `config` entry.
 pub(super) fn config(plain: &[u8]) -> Result<Keeping, Flaw> {
     let found = Config::decode(plain).map_err(|_| UNKNOWN)?;
     Ok(keeping(found.max_versions, found.cas_required, found.delete_version_after))
@@ -75,7 +77,8 @@ fn millis(time: Timestamp) -> Option<u64> {
     seconds.checked_mul(1000)?.checked_add(nanos / 1_000_000)
 }
 
-/// A secret with its path within its engine, as of a moment in seconds: a deletion may be set for later.
+/// Decodes a metadata entry into the secret and its path within the engine. Scheduled deletions are
+/// evaluated as of `taken`, in Unix seconds.
 pub(super) fn metadata(plain: &[u8], mount: &str, taken: u64) -> Result<(String, Secret), Flaw> {
     let found = Metadata::decode(plain).map_err(|_| UNKNOWN)?;
     let is_past = |time: Timestamp| taken == 0 || millis(time).is_none_or(|at| at / 1000 <= taken);
@@ -103,12 +106,12 @@ pub(super) fn metadata(plain: &[u8], mount: &str, taken: u64) -> Result<(String,
     Ok((found.path, secret))
 }
 
-/// The JSON in a version's entry.
+/// Extracts the JSON from a version entry.
 pub(super) fn data(plain: &[u8]) -> Result<Plain, Flaw> {
     Stored::decode(plain).map(|stored| Plain::new(stored.data)).map_err(|_| UNKNOWN)
 }
 
-/// The name of a version's entry within its engine.
+/// Returns the entry name of a version, relative to its engine.
 pub(super) fn version_name(salt: &[u8], path: &str, number: u64) -> String {
     let hash = hex::encode(Sha256::digest([salt, format!("{path}|{number}").as_bytes()].concat()));
     format!("versions/{}/{}", &hash[..3], &hash[3..])

@@ -1,5 +1,7 @@
-//! Which engine is mounted where, and where its entries are. Vault keeps a table of them; OpenBao an entry for each, and
-//! those of a namespace beneath a folder of its own.
+//! Reads the mount table, which gives the path and storage prefix of each engine.
+//!
+//! Vault stores a single table. OpenBao stores one entry per mount, under a separate prefix for
+//! each namespace.
 
 use std::collections::BTreeMap;
 use std::io::Read;
@@ -14,40 +16,39 @@ use crate::{Flaw, Mark};
 const TABLE_BYTES_MAX: u64 = 256 << 20;
 const UNKNOWN: Flaw = Flaw::Unknown("the mount table has an unsupported format");
 
-/// An engine, or a method to log in.
+/// A secrets engine or auth method.
 #[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Mount {
-    /// As in the API, with `/` at its end.
+    /// API path, with a trailing `/`.
     pub path: String,
-    /// As `kv` or `transit`.
+    /// Engine type, such as `kv` or `transit`.
     #[serde(rename = "type")]
     pub engine: String,
-    /// 1 or 2, where its secrets can be read.
+    /// KV version (1 or 2), if this is a KV engine whose secrets can be read.
     pub kv_version: Option<u8>,
-    /// What somebody wrote of it.
     pub description: String,
-    /// What its path begins with, if it is in a namespace.
+    /// Path prefix of the namespace. Empty in the root namespace.
     pub namespace: String,
-    /// Whether it is kept out of replication.
+    /// Whether the mount is excluded from replication.
     #[serde(rename = "local")]
     pub is_local: bool,
-    /// How it keeps versions.
+    /// Versioning settings of the engine.
     pub keeping: Keeping,
-    /// How many entries of the storage are its; of `sys/` the policies.
+    /// Number of storage entries. For `sys/`, only policies are counted.
     pub entries: u64,
-    /// Of those entries.
+    /// Fingerprint of those entries.
     #[serde(skip)]
     pub mark: Mark,
-    /// What the names of its entries begin with.
+    /// Storage prefix of the mount's entries.
     #[serde(skip)]
     pub(super) storage: String,
-    /// Below that, where a versioned engine has them.
+    /// Additional prefix under which a KV v2 engine stores its entries.
     #[serde(skip)]
     pub(super) inner: String,
 }
 
 impl Mount {
-    /// Whether Vault writes to it by itself all the time.
+    /// Returns whether Vault continually writes to this mount during normal operation.
     #[must_use]
     pub fn is_restless(&self) -> bool {
         ["cubbyhole", "identity", "token"].contains(&self.engine.trim_start_matches("ns_"))
@@ -84,19 +85,19 @@ struct Namespace {
     path: String,
 }
 
-/// The folder of a namespace in the storage, if a key is in one, and the rest of it.
+/// Splits a storage key into its namespace prefix, which may be empty, and the remainder.
 pub(super) fn within(key: &str) -> (&str, &str) {
     let end = key.strip_prefix("namespaces/").and_then(|rest| rest.find('/'));
     key.split_at(end.map_or(0, |end| "namespaces/".len() + end + 1))
 }
 
-/// Whether a key is in a namespace that has a seal of its own.
+/// Returns whether the key is in a namespace that has its own seal.
 pub(super) fn is_sealed_apart(core: &BTreeMap<String, Vec<u8>>, key: &str) -> bool {
     let (folder, _) = within(key);
     !folder.is_empty() && core.contains_key(&format!("{folder}{SEAL_CONFIG}"))
 }
 
-/// JSON, or `G` and gzip of it.
+/// Parses JSON, or gzipped JSON prefixed with `G`.
 fn json<T: for<'t> Deserialize<'t>>(plain: &Plain) -> Result<T, Flaw> {
     let mut text = Vec::new();
     let text = match plain.strip_prefix(b"G") {
@@ -110,7 +111,7 @@ fn json<T: for<'t> Deserialize<'t>>(plain: &Plain) -> Result<T, Flaw> {
     serde_json::from_slice(text).map_err(|_| UNKNOWN)
 }
 
-/// All mounts, by their paths.
+/// Returns all mounts, sorted by path.
 pub(super) fn read(
     core: &BTreeMap<String, Vec<u8>>,
     barrier: &Barrier,
@@ -127,7 +128,7 @@ pub(super) fn read(
             };
             entries.extend(found.into_iter().map(|entry| (table.ends_with("auth"), entry)));
         } else if is_in(NAMESPACES) {
-            // The paid edition of Vault has them in a form that is not published.
+            // Vault Enterprise stores namespaces in an undocumented format.
             let namespace = json::<Namespace>(&open()?).ok();
             namespaces.extend(namespace.map(|namespace| (namespace.id.clone(), namespace)));
         }

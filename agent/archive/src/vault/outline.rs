@@ -1,4 +1,5 @@
-//! What a snapshot says of a Vault without any key: how it is sealed, and by which generation of keys.
+//! Vault snapshot metadata that is readable without keys: the seal configuration and the generation
+//! of the unseal keys.
 
 use std::collections::BTreeMap;
 
@@ -19,8 +20,8 @@ pub(super) const NAMESPACES: &str = "core/namespaces";
 pub(super) const TABLES: [&str; 4] =
     ["core/mounts", "core/local-mounts", "core/auth", "core/local-auth"];
 
-/// The entries that are needed before all others can be understood. Within Consul, and in OpenBao's namespaces,
-/// something stands before their names.
+/// The `core/` entries that are needed to interpret all other entries. Their keys are prefixed in
+/// Consul storage and in OpenBao namespaces.
 #[derive(Clone, Default)]
 pub(crate) struct Core {
     entries: BTreeMap<String, Vec<u8>>,
@@ -37,32 +38,32 @@ impl Core {
         let mut parts = key.split('/');
         if parts.next() == Some("logical") && matches!(parts.nth(2), Some("metadata" | "versions"))
         {
-            // Its end is its tag, which stands for all of it.
+            // The value ends with its GCM tag, which covers the whole value.
             let tag = &value[value.len().saturating_sub(16)..];
             self.versioned = mark(&[&self.versioned, key.as_bytes(), tag]);
         }
     }
 }
 
-/// How a Vault is sealed.
+/// A Vault's seal configuration.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Seal {
-    /// `shamir`, or the key service of auto-unseal.
+    /// `shamir`, or the KMS type for auto-unseal.
     #[serde(rename = "type", default)]
     pub kind: String,
-    /// How many unseal keys there are.
+    /// Number of unseal keys.
     #[serde(rename(deserialize = "secret_shares"))]
     pub shares: u8,
-    /// How many of them open it.
+    /// Number of unseal keys required to unseal.
     #[serde(rename(deserialize = "secret_threshold"))]
     pub threshold: u8,
-    /// What the key service calls its key.
+    /// Key ID in the KMS.
     #[serde(skip_deserializing, skip_serializing_if = "Option::is_none")]
     pub key_id: Option<String>,
 }
 
 impl Seal {
-    /// Whether unseal keys open it.
+    /// Returns whether the Vault is unsealed with unseal keys.
     #[must_use]
     pub fn is_shamir(&self) -> bool {
         self.kind == "shamir"
@@ -79,42 +80,43 @@ impl std::fmt::Display for Seal {
     }
 }
 
-/// A Vault in a snapshot, not opened.
+/// A Vault snapshot that has not been decrypted.
 #[derive(Clone)]
 pub struct Outline {
-    /// What opens it.
     pub seal: Seal,
-    /// SHA-256 of the sealed root key: the same for all snapshots that the same unseal keys open.
+    /// SHA-256 of the encrypted root key. It is the same for all snapshots that the same unseal
+    /// keys decrypt.
     pub generation: String,
-    /// What the Vault calls itself, where that is in clear.
+    /// The Vault's cluster name, if it is stored in plaintext.
     pub cluster_name: Option<String>,
-    /// Of all that the versioned key-value engines hold, as it is sealed. In Vault's own snapshots only.
+    /// Fingerprint of the encrypted contents of all KV v2 engines. Set only for Vault's own
+    /// snapshots.
     pub versioned: Mark,
     pub(super) core: BTreeMap<String, Vec<u8>>,
     pub(super) snapshot: Snapshot,
-    /// Before the name of each entry.
+    /// Prefix of every entry's key.
     prefix: String,
 }
 
 impl Snapshot {
-    /// Beneath which folders Consul's keys are a Vault's storage.
+    /// Returns the Consul KV prefixes that hold a Vault's storage.
     #[must_use]
     pub fn vault_folders(&self) -> Vec<&str> {
         let entries = self.core.entries.iter();
         let sealed = entries.filter(|(_, value)| value.starts_with(b"{"));
         let folders: Vec<&str> =
             sealed.filter_map(|(key, _)| key.strip_suffix(SEAL_CONFIG)).collect();
-        // A namespace may have a seal of its own.
+        // Skip namespaces, which may have their own seal.
         let is_within = |one: &&str| {
             folders.iter().any(|other| one.starts_with(&format!("{other}namespaces/")))
         };
         folders.iter().copied().filter(|one| !is_within(one)).collect()
     }
 
-    /// The Vault in it. Within Consul: beneath this folder, or the only one.
+    /// Returns the Vault in this snapshot. In a Consul snapshot, `folder` selects the KV prefix and
+    /// may be omitted if there is only one Vault.
     ///
-    /// # Errors
-    /// When there is none, or it lacks what every Vault has.
+    /// Fails if there is no Vault, or its seal configuration or keyring is missing.
     pub fn vault(&self, folder: Option<&str>) -> Result<Outline, Flaw> {
         let prefix = match (self.product, folder, &self.vault_folders()[..]) {
             (Product::Vault, ..) => String::new(),
@@ -135,7 +137,7 @@ impl Snapshot {
         }
         let wrapped = core.get(ROOT_KEY).and_then(|bytes| Wrapped::decode(&bytes[..]).ok());
         seal.key_id = wrapped.and_then(Wrapped::key_id);
-        // Before Vault 1.3 the unseal keys were the root key itself.
+        // Before Vault 1.3, the unseal keys combined directly into the root key.
         let generation = hex::encode(Sha256::digest(core.get(ROOT_KEY).unwrap_or(keyring)));
         let name = core.get(CLUSTER_NAME).map(|name| String::from_utf8_lossy(name).into_owned());
         let (snapshot, versioned) = (self.clone(), self.core.versioned);
@@ -143,23 +145,23 @@ impl Snapshot {
     }
 }
 
-/// Is shown the key and the value of an entry.
+/// A callback that receives the key and value of a storage entry.
 pub(super) type Viewer<'v> = &'v mut dyn FnMut(&str, &[u8]) -> Result<(), Flaw>;
 
 impl Outline {
-    /// The snapshot that it is in.
+    /// Returns the underlying snapshot.
     #[must_use]
     pub const fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
-    /// Enough of the generation for people to tell two apart.
+    /// Returns the generation, abbreviated for display.
     #[must_use]
     pub fn short_generation(&self) -> &str {
         &self.generation[..12]
     }
 
-    /// Reads every entry of its storage.
+    /// Calls `see` for every storage entry.
     pub(super) fn each(&self, see: Viewer<'_>) -> Result<(), Flaw> {
         self.snapshot.each(&mut |record| match record {
             Record::Entry { key, value } => see(&key, &value),

@@ -1,4 +1,4 @@
-//! A secret of a key-value engine, with its versions.
+//! Data model of a Vault KV secret and its versions.
 
 use std::collections::BTreeMap;
 
@@ -7,20 +7,19 @@ use serde_json::value::RawValue;
 
 use crate::Mark;
 
-/// What became of a version.
+/// The deletion state of a secret version.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum State {
-    /// Vault gives it.
+    /// Readable.
     There,
-    /// Vault does not, and still has it.
+    /// Soft-deleted: Vault stores the value but does not return it.
     Deleted,
-    /// Its value is gone.
+    /// Permanently removed.
     Destroyed,
 }
 
 impl State {
-    /// The word for it.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -34,60 +33,59 @@ impl State {
 /// One version of a secret.
 #[derive(Clone, Serialize, Deserialize)]
 pub struct Version {
-    /// From 1.
+    /// Version number, starting at 1.
     pub number: u64,
-    /// When it was written, in milliseconds since 1970; engines without versions do not know.
+    /// Creation time in Unix milliseconds. KV v1 does not record it.
     pub created_ms: Option<u64>,
-    /// As of when the snapshot was taken.
+    /// State at the time of the snapshot.
     pub state: State,
-    /// Whether it was to be deleted at a time after that.
+    /// Whether the version was scheduled for deletion after the time of the snapshot.
     pub is_expiring: bool,
-    /// The JSON of its fields as Vault has it, once it was asked for.
+    /// The fields as Vault's raw JSON. Loaded on demand.
     pub data: Option<Box<RawValue>>,
 }
 
-/// How versions are kept, of one secret or of all of an engine.
+/// Versioning settings of a secret or a whole KV engine.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Keeping {
-    /// How many; 0: not set.
+    /// Number of versions to keep, or 0 if unset.
     pub max_versions: u32,
-    /// Whether each write has to name the version before it.
+    /// Whether writes require check-and-set.
     pub cas_required: bool,
-    /// After how many seconds one is deleted; 0: not set.
+    /// Seconds after which a version is deleted, or 0 if unset.
     pub delete_version_after: u64,
 }
 
-/// A secret.
+/// A secret in a KV engine.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub struct Secret {
-    /// The path of its engine.
+    /// Mount path of the engine.
     pub mount: String,
-    /// 1: its engine keeps no versions, and it has one.
+    /// Version of the KV engine. A KV v1 secret has exactly one version.
     pub kv_version: u8,
-    /// The number of the newest version; 0: it has metadata only.
+    /// Number of the newest version, or 0 if the secret has only metadata.
     pub current: u64,
-    /// Those that Vault still knows, oldest first.
+    /// Versions that Vault still tracks, oldest first.
     pub versions: Vec<Version>,
-    /// What people noted of it.
     pub custom_metadata: BTreeMap<String, String>,
-    /// What is not set here is as its engine says.
+    /// Per-secret settings. Unset values are inherited from the engine.
     pub keeping: Keeping,
-    /// When it was last changed, in milliseconds since 1970.
+    /// Last modification time in Unix milliseconds.
     pub updated_ms: Option<u64>,
-    /// Of all of it, values included.
+    /// Fingerprint of the whole secret, including its values.
     #[serde(skip)]
     pub mark: Mark,
 }
 
 impl Secret {
-    /// The version of this number, or the newest.
+    /// Returns the version with the given number, or the newest for `None`.
     #[must_use]
     pub fn version(&self, number: Option<u64>) -> Option<&Version> {
         let number = number.unwrap_or(self.current);
         self.versions.iter().find(|version| version.number == number)
     }
 
-    /// Its versions in a line, as `1-3, 4 deleted`; empty where its engine keeps none.
+    /// Summarizes the versions, as in `1-3, 4 deleted`. Returns an empty string for KV v1.
     #[must_use]
     pub fn versions_text(&self) -> String {
         let versions = if self.kv_version == 1 { &[] } else { &self.versions[..] };

@@ -1,5 +1,7 @@
-//! From unseal keys to the barrier. Keys do not say to what they belong: those that fit are found by trying, and
-//! AES-GCM tells.
+//! Recovers the barrier keys from unseal keys.
+//!
+//! An unseal key does not identify its Vault, so combinations are tried until AES-GCM
+//! authentication succeeds.
 
 use proto_types::{Code, count};
 use vsss_rs::Gf256;
@@ -10,42 +12,38 @@ use super::keys::{Keys, Share};
 use super::outline::{KEYRING, Outline, ROOT_KEY, Seal};
 use crate::Flaw;
 
-/// So many choices of keys are tried: enough for three generations of seven keys of which four open.
+/// Maximum number of key combinations to try. Enough for three generations of seven keys with a
+/// threshold of four.
 const CHOICES_MAX: usize = 10_000;
 
-/// Why a Vault in a snapshot does not open.
+/// An error from decrypting a Vault snapshot.
 #[derive(Debug, thiserror::Error)]
 pub enum OpenError {
-    /// Its key is a key service's.
     #[error("the snapshot is sealed by {0}, so unseal keys and recovery keys cannot decrypt it")]
     AutoUnseal(Seal),
-    /// There are not enough keys.
+    /// There are fewer keys than the threshold.
     #[error("the snapshot requires {seal} of generation {generation}, but {given}")]
     TooFew {
-        /// What it wants.
         seal: Seal,
-        /// Of which keys.
         generation: String,
-        /// What there is.
+        /// Description of the provided keys.
         given: String,
     },
-    /// There are enough, and they are not its.
+    /// There are enough keys, but they do not decrypt this snapshot.
     #[error("the snapshot requires {seal} of generation {generation}, but {what}")]
     Wrong {
-        /// What it wants.
         seal: Seal,
-        /// Of which keys.
         generation: String,
-        /// What is known of those that were given.
+        /// Diagnosis of the provided keys.
         what: &'static str,
     },
-    /// The keys are right, and the snapshot is not.
+    /// The keys are correct, but the snapshot is invalid.
     #[error(transparent)]
     Flaw(#[from] Flaw),
 }
 
 impl OpenError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -55,7 +53,7 @@ impl OpenError {
         }
     }
 
-    /// What would open it.
+    /// Returns the suggested fix.
     #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {
@@ -76,12 +74,12 @@ impl OpenError {
     }
 }
 
-/// What the keys gave.
+/// The key material recovered by unsealing.
 pub(super) struct Unsealed {
     pub(super) barrier: Barrier,
-    /// What they combine to.
+    /// The combined unseal key.
     pub(super) key: Plain,
-    /// All that belong to it.
+    /// All provided shares of that key.
     pub(super) shares: Vec<Share>,
 }
 
@@ -89,7 +87,7 @@ fn combine(shares: &[&Share]) -> Option<Plain> {
     match shares {
         [only] => Some(only.bytes.clone()).filter(|key| key.len() == 32),
         _ => {
-            // Vault has the x coordinate last, the library first.
+            // Vault puts the x coordinate last, but the library expects it first.
             let raw =
                 |share: &&Share| Some([&[*share.bytes.get(32)?], &share.bytes[..32]].concat());
             let raw = Zeroizing::new(shares.iter().map(raw).collect::<Option<Vec<_>>>()?);
@@ -102,7 +100,7 @@ fn combine(shares: &[&Share]) -> Option<Plain> {
     }
 }
 
-/// Every choice of `size` of `all` places, those among the first places first.
+/// Iterates over all combinations of `size` indexes below `all`, lowest indexes first.
 fn choices(all: usize, size: usize) -> impl Iterator<Item = Vec<usize>> {
     std::iter::successors(Some((0..size).collect::<Vec<_>>()), move |last| {
         let limit = |at: usize| last.get(at + 1).copied().unwrap_or(all);
@@ -169,7 +167,7 @@ impl Outline {
         Err(OpenError::Wrong { seal, generation, what })
     }
 
-    /// `None`: it is not the key.
+    /// Decrypts the keyring. Returns `None` if `key` is wrong.
     fn barrier(&self, key: &[u8]) -> Result<Option<Barrier>, Flaw> {
         let keyring = self.core.get(KEYRING).ok_or(Flaw::Lacks(KEYRING))?;
         let Some(wrapped) = self.core.get(ROOT_KEY) else { return Ok(Barrier::of(keyring, key)) };

@@ -1,4 +1,4 @@
-//! Only a whole archive is taken for one.
+//! Tests that truncated, damaged and repacked archives are detected.
 
 use agent_archive::vault::{Keys, OpenError};
 use agent_archive::{Flaw, Product};
@@ -21,7 +21,7 @@ fn archives_cut_at_any_byte_are_refused_as_cut() {
                 refusal(&archive[..length])
             );
         }
-        // As a server sends it that ends its gzip properly.
+        // A truncated tar in a properly terminated gzip stream, as a server may send it.
         let tar = gunzip(&archive);
         for length in (0..tar.len()).step_by(97).chain((0..tar.len()).step_by(512)) {
             assert!(check(&gzip(&tar[..length])).is_err(), "{name} {length}");
@@ -64,7 +64,7 @@ fn archives_end_where_they_end_and_their_state_with_a_record() {
     for name in [VAULT, CONSUL] {
         let archive = fixture(name);
         let tar = gunzip(&archive);
-        // Consul prints its error behind what it has sent.
+        // Consul appends its error message to the data that it has already sent.
         assert!(
             refusal(&[&archive[..], b"failed to stream"].concat())
                 .contains("follows the gzip stream")
@@ -118,7 +118,8 @@ fn files_that_are_no_snapshots_are_called_what_they_are() {
     }
 }
 
-/// Whoever changes a state can make new plain sums, and no sealed ones. Nothing of it may panic.
+/// An attacker who modifies the state can recompute the plaintext checksums, but not the sealed
+/// ones. No modification may cause a panic.
 #[test]
 fn states_that_were_changed_never_open() {
     let mut keys = Keys::default();

@@ -1,4 +1,4 @@
-//! Unseal keys in the forms that people have, and what is said of those that do not open a snapshot.
+//! Tests for unseal key input formats, and for the errors when keys do not decrypt a snapshot.
 
 use agent_archive::vault::Keys;
 use base64::Engine;
@@ -15,7 +15,7 @@ fn list(init: &Value, name: &str) -> Vec<String> {
     serde_json::from_value(init[name].clone()).unwrap()
 }
 
-/// How many keys fit, or why none do.
+/// Returns the number of matching keys and whether a root token was found, or the error message.
 fn fitting(text: &[u8]) -> Result<(usize, bool), String> {
     let mut keys = Keys::default();
     keys.add_file("keys", text).map_err(|error| error.to_string())?;
@@ -117,7 +117,7 @@ fn keys_that_do_not_open_say_why_and_show_nothing() {
         assert!(said.contains(words), "{said}");
         assert!(own.iter().all(|key| !said.contains(&key[8..24])), "{said}");
     }
-    // Those that are enough are found among others.
+    // A sufficient set of keys is found among unrelated ones.
     assert_eq!(
         fitting(lines(&[&slip, &newer[0], &own[4], &newer[1], &own[0], &own[3]]).as_bytes()),
         Ok((3, false))

@@ -1,5 +1,5 @@
-//! Snapshots of real servers, whole and spoilt in every way. What must come out of them is tested by the command line,
-//! in `tests/it/vault_files.rs`.
+//! Integration tests with intact and corrupted snapshots from real servers. The extracted contents
+//! are tested through the CLI, in `tests/it/vault_files.rs`.
 
 mod archives;
 mod keys;
@@ -55,7 +55,8 @@ fn pack(members: &[(String, Vec<u8>)]) -> Vec<u8> {
     gzip(&tar.into_inner().unwrap())
 }
 
-/// The archive with another state, and the length and plain sums of that.
+/// Returns the archive with a modified state, and with the size and plaintext checksums updated to
+/// match.
 fn with_state(archive: &[u8], change: impl FnOnce(&mut Vec<u8>)) -> Vec<u8> {
     let mut members = members(archive);
     change(&mut members[1].1);

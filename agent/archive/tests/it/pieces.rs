@@ -1,4 +1,4 @@
-//! An archive in pieces, and bytes in a spool.
+//! Tests for snapshot chunking and spool encryption.
 
 use std::collections::HashSet;
 use std::io::{Cursor, Read};
@@ -18,7 +18,7 @@ struct Entry {
     value: Vec<u8>,
 }
 
-/// Vault's snapshot with more entries, each of a number and a length.
+/// Returns the Vault fixture with additional entries, each given as a number and a value length.
 fn with_entries(entries: impl Iterator<Item = (u64, usize)>) -> Vec<u8> {
     with_state(&fixture(VAULT), |state| {
         for (number, length) in entries {
@@ -55,7 +55,7 @@ fn pieces_are_the_servers_own_tar_in_a_gzip() {
 #[test]
 fn pieces_of_a_state_stay_where_nothing_changed() {
     let before = pieces(&with_entries((0..8000).map(|number| (number * 2, 1000))));
-    // One more at the beginning, one longer, and one gone.
+    // Insert one entry at the start, grow one, and delete one.
     let changed = (0..8000)
         .filter(|number| *number != 6000)
         .map(|number| (number * 2, if number == 3000 { 1300 } else { 1000 }));
@@ -81,7 +81,7 @@ fn invariant_k1_a_spool_has_nothing_in_clear_and_gives_back_what_it_got() {
         key.opener(Box::new(Cursor::new(sealed.clone()))).read_to_end(&mut read).unwrap();
         assert_eq!(read, plain);
         if length > 512 << 10 {
-            // Frames of the same text, each under its own nonce.
+            // Frames with identical plaintext use different nonces.
             let (first, rest) = sealed.split_at_mut((256 << 10) + 16);
             assert_ne!(first[..64], rest[..64]);
             first.swap_with_slice(&mut rest[..(256 << 10) + 16]);

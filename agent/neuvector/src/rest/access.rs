@@ -1,4 +1,5 @@
-//! Login servers and registries. Their calls carry passwords in clear text.
+//! REST calls that restore authentication servers and registries. These calls contain plaintext
+//! passwords.
 
 use serde_json::{Value, json};
 
@@ -7,7 +8,7 @@ use super::{
     with_texts,
 };
 
-/// The kind of registry whose address and login the controller gets from AWS.
+/// The registry type whose address and credentials the controller fetches from AWS.
 pub(super) const ECR: &str = "Amazon ECR Registry";
 
 const OTHER_TYPE: Refusal =
@@ -83,7 +84,7 @@ pub(super) fn registry(object: &Object<'_>, name: &str) -> Result<Way, Refusal> 
     if has_other_maker(object) {
         return Err(OTHER_MAKER);
     }
-    // The controller passes over the fields of other types of registry.
+    // The controller ignores fields that belong to other registry types.
     let config = json!({
         "name": name,
         "cfg_type": USER_CREATED,

@@ -1,4 +1,4 @@
-//! Whether an object is back, as far as the REST API can bring it.
+//! Verifies that an object was restored, to the extent that the REST API allows.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +9,13 @@ use super::profile::{filter, is_preset, is_writable, process};
 use super::rule::containers;
 use super::{Kind, list, origin, text};
 
-/// Whether what a second export shows (opened) is the wanted value, but for what the REST API
-/// cannot keep: times, counters, new ids, what the controller works out itself, and null for empty.
-/// A rule's place is in another key and is not looked at.
+/// Checks that the decrypted value from a second export matches `wanted`.
 ///
-/// # Errors
-/// The fields that differ, like `ldap.port`; never their values.
+/// Ignores everything that the REST API cannot preserve: timestamps, counters, new IDs, values that
+/// the controller derives, and null versus empty. A rule's position is stored under another key and
+/// is not checked.
+///
+/// The error lists the fields that differ, such as `ldap.port`, but never their values.
 pub fn is_back(key: &str, wanted: &Value, found: &Value) -> Result<(), Vec<String>> {
     let kind = Kind::of(key);
     let [a, b] = [wanted, found].map(|value| match (kind, value) {
@@ -26,7 +27,7 @@ pub fn is_back(key: &str, wanted: &Value, found: &Value) -> Result<(), Vec<Strin
     if fields.is_empty() { Ok(()) } else { Err(fields) }
 }
 
-/// What counts of `value`, whose `fields` these are.
+/// Reduces `value`, whose fields are `fields`, to the parts that are compared.
 fn kept(kind: Kind<'_>, value: &Value, fields: Map<String, Value>, wanted: &Value) -> Value {
     let mut kept = Value::Object(fields);
     kept["cfg_type"] = origin(value).into();
@@ -39,7 +40,8 @@ fn kept(kind: Kind<'_>, value: &Value, fields: Map<String, Value>, wanted: &Valu
             &["mode"]
         }
         Kind::Files(_) => {
-            // Predefined filters that the backup lacks come with a new group, and only watch.
+            // Ignore predefined filters that the backup lacks. A new group gets them, and they only
+            // monitor.
             let counts = |entry: &&Value| {
                 !is_preset(entry)
                     || list(wanted, "filters").iter().any(|one| one["filter"] == entry["filter"])
@@ -82,7 +84,7 @@ fn kept(kind: Kind<'_>, value: &Value, fields: Map<String, Value>, wanted: &Valu
         }
         Kind::Registry(_) => {
             kept["filters"] = sorted(list(value, "filters").iter().cloned());
-            // The last interval stays stored when there is no schedule any more.
+            // The last interval stays stored after the schedule is removed.
             if text(value, "schedule") != "periodical" {
                 kept["poll_period"] = Value::Null;
             }
@@ -99,7 +101,7 @@ fn kept(kind: Kind<'_>, value: &Value, fields: Map<String, Value>, wanted: &Valu
     kept
 }
 
-/// The entries of a `file_rule`. A predefined filter that is added again has its dots escaped.
+/// Normalizes the entries of a `file_rule`. Re-adding a predefined filter escapes its dots.
 fn file_rules(rules: &Value, wanted: &Value) -> Value {
     let plain = |index: &String| index.replace('\\', "");
     let indexes: BTreeSet<_> =
@@ -112,14 +114,14 @@ fn file_rules(rules: &Value, wanted: &Value) -> Value {
     ))
 }
 
-/// A list whose order means nothing.
+/// Sorts a list whose order is insignificant.
 fn sorted(items: impl Iterator<Item = Value>) -> Value {
     let mut items: Vec<_> = items.collect();
     items.sort_by_cached_key(Value::to_string);
     items.into()
 }
 
-/// The value without empty fields; null if nothing is left.
+/// Removes empty fields. Returns null if none remain.
 fn bare(value: &Value) -> Value {
     match value {
         Value::Object(fields) => {

@@ -1,4 +1,4 @@
-//! Groups: those that people define, and the settings of those that NeuVector makes itself.
+//! REST calls that restore user-defined groups and the settings of groups that NeuVector manages.
 
 use serde_json::{Value, json};
 
@@ -7,12 +7,13 @@ use super::{
     origin, text, with_texts,
 };
 
-/// The group of all nodes.
+/// The built-in group of all nodes.
 pub(super) const NODES: &str = "nodes";
 
 const MODES: [&str; 3] = ["policy_mode", "profile_mode", "baseline_profile"];
 
-/// The name under which the API sets a group's modes, if it has any.
+/// Returns the service name under which the API sets a group's modes, or `None` if the group has no
+/// modes.
 pub(super) fn service(group: &str) -> Option<&str> {
     if group == NODES {
         return Some(group);
@@ -38,7 +39,7 @@ pub(super) fn way(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
     Ok(way)
 }
 
-/// What can be set on any group.
+/// Returns the settings that can be changed on any group.
 fn remarks(group: &Value, name: &str) -> Value {
     json!({
         "name": name,
@@ -56,7 +57,8 @@ fn modes(group: &Value) -> Value {
     with_texts(json!({"not_scored": flag(group, "not_scored")}), group, &set)
 }
 
-/// A group whose members NeuVector decides. That of a service can be made ahead of its workloads.
+/// Plans the calls for a group whose members NeuVector determines. A service's group can be created
+/// before its workloads exist.
 fn given(object: &Object<'_>, name: &str) -> Result<Way, Refusal> {
     let wanted = object.wanted;
     let service = service(name).filter(|_| origin(wanted) == LEARNED);

@@ -1,6 +1,6 @@
-//! What hangs on a group: its processes, watched files, and DLP and WAF sensors.
+//! REST calls that restore a group's profiles: processes, monitored files, and DLP and WAF sensors.
 //!
-//! None of these can be made through the API. The controller makes them with the group.
+//! The API cannot create profiles. The controller creates them together with the group.
 
 use serde_json::{Value, json};
 
@@ -13,18 +13,18 @@ use super::{
 const NOT_OURS: Refusal = "some entries are managed by a custom resource or by the federation";
 const MODE: &str = "the mode follows the group's current mode";
 
-/// Whether the API may add or remove an entry of a process profile.
+/// Returns whether the API can add or remove an entry of a process profile.
 pub(super) fn is_writable(entry: &Value) -> bool {
     !matches!(origin(entry), CUSTOM_RESOURCE | FEDERATED)
 }
 
-/// An entry of a process profile as the API takes it, which is all that it keeps of one.
+/// Converts a process profile entry to the API format. The API preserves no other fields.
 pub(super) fn process(entry: &Value) -> Value {
     let updates = json!({"allow_update": flag(entry, "allow_update")});
     with_texts(updates, entry, &["name", "path", "action"])
 }
 
-/// NeuVector learns paths that it does not take from people.
+/// Returns whether the API accepts a path. NeuVector learns some paths that it rejects from users.
 fn is_path_taken(path: &str) -> bool {
     matches!(path, "" | "*")
         || (path.starts_with('/')
@@ -67,7 +67,7 @@ pub(super) fn processes(object: &Object<'_>, group: &str) -> Result<Way, Refusal
         way.differs.push(MODE);
     }
     let switches = ["alert_disabled", "hash_enabled"];
-    // Setting the modes of a group sets the baseline too, so the live one may be out of date.
+    // Setting a group's modes also sets the baseline, so the live value may be stale.
     let has_baseline = service(group).is_some() && !text(wanted, "baseline").is_empty();
     if change.is_empty()
         && delete.is_empty()
@@ -95,18 +95,19 @@ pub(super) fn processes(object: &Object<'_>, group: &str) -> Result<Way, Refusal
     Ok(way)
 }
 
-/// What the API keeps of a file filter, but for its applications.
+/// Returns the fields of a file filter that the API preserves, except for its applications.
 pub(super) fn filter(entry: &Value) -> Value {
     with_texts(json!({"recursive": flag(entry, "recursive")}), entry, &["filter", "behavior"])
 }
 
-/// Whether a file filter, or its entry in `file_rule`, is one that NeuVector gives a learned group.
+/// Returns whether a file filter, or its `file_rule` entry, is one that NeuVector predefines for
+/// learned groups.
 pub(super) fn is_preset(entry: &Value) -> bool {
     !flag(entry, "customer_add")
 }
 
-/// The filters of people are all removed and added again in one call, since their applications are
-/// under `file_rule`, of which the live value is not known here.
+/// Plans one call that deletes and re-adds all user-created filters. Their applications are stored
+/// under `file_rule`, whose live value is unknown here.
 pub(super) fn files(object: &Object<'_>, group: &str) -> Result<Way, Refusal> {
     let (wanted, live) = (object.wanted, object.live.unwrap_or(&Value::Null));
     let fixed = |profile| list(profile, "filters_crd").iter().map(filter);

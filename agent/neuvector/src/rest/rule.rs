@@ -1,4 +1,4 @@
-//! Network, admission and response rules.
+//! REST calls that restore network, admission and response rules.
 
 use serde_json::{Value, json};
 
@@ -6,7 +6,7 @@ use super::{
     Object, Refusal, USER_CREATED, USER_MADE, Way, flag, list, number, origin, text, with_texts,
 };
 
-/// The API's name for an application that an export has as a number.
+/// Maps an application number in an export to its API name.
 fn application(number: &Value) -> Option<&'static str> {
     Some(match number.as_u64()? {
         1001 => "HTTP",
@@ -49,7 +49,7 @@ fn application(number: &Value) -> Option<&'static str> {
     })
 }
 
-/// To the API, "after 0" is the first place.
+/// Returns the ID of the preceding rule. The API treats 0 as the first position.
 fn place(object: &Object<'_>) -> u64 {
     object.after.unwrap_or(0)
 }
@@ -59,7 +59,8 @@ pub(super) fn network(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
     if origin(wanted) != USER_MADE || object.live.is_some_and(|live| origin(live) != USER_MADE) {
         return Err("the REST API cannot write learned rules");
     }
-    // Leaving one out could leave none, and a rule without applications is for all of them.
+    // Dropping an unknown application could leave none, and a rule without applications matches all
+    // of them.
     let names: Option<Vec<_>> = list(wanted, "applications").iter().map(application).collect();
     let rule = json!({
         "id": id,
@@ -79,7 +80,8 @@ pub(super) fn network(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
     Ok(way)
 }
 
-/// The kinds of container that an admission rule looks at; with no bit set, the ordinary ones.
+/// Returns the container types that an admission rule checks. An empty bitmask means regular
+/// containers.
 pub(super) fn containers(rule: &Value) -> Vec<&'static str> {
     let bits = number(rule, "containers").max(1);
     let kinds = [(1, "containers"), (2, "init_containers"), (4, "ephemeral_containers")];
@@ -106,7 +108,7 @@ pub(super) fn admission(object: &Object<'_>, list_name: &str, id: u32) -> Result
         config = with_texts(config, wanted, &["category", "comment"]);
         config["criteria"] = list(wanted, "criteria").into();
         config["containers"] = containers(wanted).into();
-        // An exception is refused if it has the field at all.
+        // The API rejects an exception rule that has this field at all.
         if list_name == "deny" {
             config["rule_mode"] = text(wanted, "rule_mode").into();
         }
@@ -140,7 +142,8 @@ pub(super) fn response(object: &Object<'_>, id: u32) -> Result<Way, Refusal> {
     let path = "/v1/response/rule";
     let mut way = Way::default();
     if object.live.is_some() {
-        // There is no move, and a rule that was deleted to be put elsewhere might be refused there.
+        // The API cannot move a response rule, and might reject the rule if it were deleted and
+        // reinserted.
         way.differs.push("the rule keeps its current position");
         way.send("PATCH", format!("{path}/{id}"), json!({"config": rule}));
     } else {

@@ -1,4 +1,4 @@
-//! The calls for each kind of object, and what counts as back.
+//! Tests for the REST calls planned for each kind of object, and for restore verification.
 
 use serde_json::{Value, json};
 

@@ -1,3 +1,5 @@
+//! Tests for comparing NeuVector configurations.
+
 use agent_neuvector::{Export, Likeness, Opener, Side};
 use serde_json::{Value, json};
 
@@ -8,14 +10,14 @@ type Change = fn(&mut Value);
 #[test]
 fn a_second_export_is_equal_but_for_what_the_controller_decides() {
     let differs = |field: &str| Some(Likeness::Differs(vec![field.to_owned()]));
-    // None: the controller's own.
+    // `None` means that the controller manages the value.
     let rows: [(&str, Change, Option<Likeness>); 14] = [
         ("user/admin", |user| user["login_count"] = 9.into(), Some(Likeness::Equal)),
         ("user/admin", |user| user["role"] = "reader".into(), differs("role")),
         ("group/quay-db", |group| *group = Value::Null, Some(Likeness::Missing)),
         ("group/quay-db", |group| group["creater_domains"] = json!([]), Some(Likeness::Equal)),
         ("group/quay-db", |group| group["cfg_type"] = 3.into(), None),
-        // People set the mode of what is learned.
+        // Users set the mode of learned groups.
         ("group/nodes", |group| group["policy_mode"] = "Protect".into(), differs("policy_mode")),
         ("process_profile/nodes", |profile| profile["process"] = json!([{"cfg_type": 1}]), None),
         (

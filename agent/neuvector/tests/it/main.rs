@@ -1,4 +1,4 @@
-//! The pure rules of exports: names, parts, order, and what counts as equal.
+//! Tests for NeuVector export logic: key names, partial restores, rule order and comparison.
 
 mod likeness;
 mod names;
@@ -11,7 +11,7 @@ fn example() -> Export {
     Export::read(include_bytes!("../fixtures/example.conf")).expect("it is whole")
 }
 
-/// Changes the value of a key; null takes it away.
+/// Modifies the value of a key. Setting it to null removes the key.
 fn change(export: &mut Export, key: &str, change: impl FnOnce(&mut Value)) {
     let mut value = export.value(key);
     change(&mut value);

@@ -1,3 +1,5 @@
+//! Tests for key paths, export round trips, version parsing and API key checks.
+
 use std::collections::BTreeMap;
 
 use agent_neuvector::endpoint::{key_of, path_of};
@@ -23,7 +25,7 @@ fn every_key_has_a_path_of_its_own_that_a_file_can_have() {
         assert_eq!(paths.entry(path).or_insert(key.clone()), &key);
     }
     assert_eq!(path_of("server/ldap1"), "object/config/server/ldap1");
-    // A root is a key, and has keys beneath it.
+    // A root of trust is a key and also has keys beneath it.
     assert_eq!(
         path_of("sigstore_roots_of_trust/a/b"),
         "object/config/sigstore_roots_of_trust/a%2Fb"

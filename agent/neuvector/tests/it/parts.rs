@@ -1,3 +1,5 @@
+//! Tests for partial restores: rule order, ID conflicts and dependencies.
+
 use agent_neuvector::{Export, Likeness, Opener, Part, Reason};
 use serde_json::{Value, json};
 
@@ -9,7 +11,7 @@ fn part(past: &Export, live: &Export, chosen: impl Fn(&str) -> bool) -> Part {
     Part::of(past, live, [&chosen, &|_| false], &mut Opener::default())
 }
 
-/// As an import that purges nothing leaves it.
+/// Returns the configuration after an import that purges nothing.
 fn imported(part: &Part, live: &Export) -> Export {
     let written: Vec<_> =
         part.pieces.iter().filter(|piece| piece.likeness != Likeness::Equal).collect();
@@ -20,7 +22,7 @@ fn imported(part: &Part, live: &Export) -> Export {
     after
 }
 
-/// From 1000 on they are of custom resources.
+/// Builds an export with the given network rules. IDs from 1000 belong to custom resources.
 fn with_rules(ids: &[u64]) -> Export {
     let mut export = example();
     export.pairs.retain(|key, _| !key.starts_with("policy/"));
@@ -64,7 +66,7 @@ fn rules_come_back_behind_those_that_they_followed() {
         (&[1, 2, 3][..], &[9, 1, 8, 3][..], &[2][..], &[9, 1, 2, 8, 3][..]),
         (&[1, 2, 3], &[9, 3], &[1, 2], &[9, 1, 2, 3]),
         (&[1, 2, 3], &[], &[3, 1], &[1, 3]),
-        // In its place it stays, whatever came between.
+        // A rule that is already in order stays, even if others were inserted before it.
         (&[1, 2, 3], &[1, 9, 2, 3], &[2], &[1, 9, 2, 3]),
         (&[1, 2, 3], &[3, 2, 1], &[1, 2, 3], &[1, 2, 3]),
         (&[1000, 1], &[1000, 1001], &[1], &[1000, 1001, 1]),

@@ -1,5 +1,5 @@
-//! How much a point holds of each source, and of the parts that people think of as one: its keys, and the
-//! directories or namespaces in it. Pure.
+//! Counts the content of each source in a backup, in total and by part: keys, directories and
+//! namespaces. Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,36 +9,38 @@ use serde::{Deserialize, Serialize};
 use crate::shown;
 use crate::sources::{Kind, above};
 
-/// Where there are more, what each holds is not followed.
+/// Maximum number of directories or namespaces that are tracked individually.
 const PARTS_MAX: usize = 1000;
-/// So many files of a source are known by name.
+/// Number of a source's largest files that are tracked by name.
 const LARGEST_MAX: usize = 16;
-/// A file that keeps less than one in so many of its bytes has next to nothing: a packed dump of nothing has some.
+/// A file counts as emptied if it shrinks by this factor. Even a compressed empty dump has some
+/// bytes.
 const NEXT_TO_NOTHING: u64 = 100;
 
-/// Of sources, by their names. A manifest does not say it, and a file may be called as anything that a kind has.
+/// Source kinds by source name. The manifest does not record the kind, and a file can have the same
+/// name as any kind-specific item.
 pub(super) type Kinds = BTreeMap<String, &'static Kind>;
 
-/// Something of a source that can be emptied.
+/// An aspect of a source that can be lost.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub(crate) enum Part {
-    /// All of it.
+    /// The whole source.
     Whole,
-    /// Its keys.
+    /// The source's keys.
     Keys,
-    /// A directory, or a namespace.
+    /// A directory or namespace.
     Top(Vec<u8>),
-    /// The bytes of its files.
+    /// The total size of the source's files.
     Bytes,
-    /// The source itself, which the config does not have any more.
+    /// The source itself, which was removed from the config.
     Dropped,
-    /// The cluster that it is.
+    /// The identity of the source's cluster.
     Cluster,
 }
 
 impl Part {
-    /// For the log of this machine.
+    /// Returns the name for the local log.
     pub(super) fn shown(&self) -> String {
         match self {
             Self::Whole => "all".to_owned(),
@@ -50,7 +52,7 @@ impl Part {
         }
     }
 
-    /// Whether the loss of this part is that of another one, too.
+    /// Returns whether losing this part implies losing `other`.
     pub(super) fn covers(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Whole, Self::Cluster) => false,
@@ -61,19 +63,21 @@ impl Part {
     }
 }
 
-/// Items that hold something, by source and part.
+/// Counts of non-empty items, by source and part.
 #[derive(Debug, Default)]
 pub(crate) struct Census {
     pub(super) counts: BTreeMap<(String, Part), u64>,
-    /// Sources that could not be reached, or not looked into.
+    /// Sources that were unreachable, or whose snapshot could not be decrypted.
     pub(super) failed: BTreeSet<String>,
-    /// Sources that have something which could not be read.
+    /// Sources with items that could not be read.
     pub(super) partial: BTreeSet<String>,
-    /// Which cluster each source is, if it is one: other ones have another name for it, which nobody else can read.
+    /// Opaque cluster identity of each source that is a cluster. It differs between clusters and is
+    /// meaningless to third parties.
     pub(super) clusters: BTreeMap<String, Vec<u8>>,
-    /// Keys, by source and path.
+    /// Source and path of each key.
     keys: BTreeSet<(String, Vec<u8>)>,
-    /// What each source has the most bytes in, with their number: where that is little, all that it has.
+    /// Size and path of each source's largest files. For a small source, these are all of its
+    /// files.
     largest: BTreeMap<String, Vec<(u64, Vec<u8>)>>,
 }
 
@@ -84,7 +88,7 @@ impl Census {
             let source = &proof.source;
             let items = of_source(manifest, source);
             match proof.state {
-                // What is in it, nobody knows.
+                // The snapshot's content is unknown.
                 ProofState::Unproved(_) if is_unopened(items) => {
                     census.failed.insert(source.clone());
                 }
@@ -98,13 +102,13 @@ impl Census {
             if let Some([Piece::Blob { id, .. }]) = cluster.map(|item| &item.content[..]) {
                 census.clusters.insert(source.clone(), id.as_bytes().to_vec());
             }
-            // What only tells which of several a source is, is nothing that it holds.
+            // The identity item does not count as content.
             let is_content = |item: &&Item| identity != Some(&item.key.path);
             let (mut whole, mut keys, mut bytes) = (0, 0, 0);
             let mut largest = BTreeSet::new();
             for item in items.iter().filter(is_content).filter(|item| holds_something(item)) {
                 whole += 1;
-                // Only files can be hidden by others, at a mount point.
+                // Only files can be hidden by other files at a mount point.
                 if Kind::items_like(item).is_none() {
                     bytes += item.size;
                     largest.insert((item.size, &item.key.path[..]));
@@ -131,16 +135,19 @@ impl Census {
         census
     }
 
-    /// Whether a key of a source is there and no key any more: then its config says otherwise than before, and
-    /// nothing was lost.
+    /// Returns whether a former key still exists but is no longer classified as a key. In that case
+    /// the config changed and nothing was lost.
     pub(super) fn is_reclassified(&self, source: &str, manifest: &Manifest) -> bool {
         let keys = self.keys.iter().filter(|(of, _)| of == source);
         let mut found = keys.filter_map(|(source, path)| find(manifest, source, path));
         found.any(|item| holds_something(item) && !is_key(item))
     }
 
-    /// All that a source had, where that was little, nothing of it is there, and there is less instead: so looks a
-    /// note that somebody left below a mount point. One dump that takes the place of another is about as large.
+    /// Returns all previous paths of a small source if none of them remains and there is now less
+    /// content.
+    ///
+    /// This detects a placeholder file under an unmounted mount point. A dump that replaces another
+    /// has about the same size, and does not match.
     pub(super) fn replaced(&self, source: &str, now: &Self, manifest: &Manifest) -> Vec<Vec<u8>> {
         let held = |part: Part| {
             let key = (source.to_owned(), part);
@@ -157,7 +164,7 @@ impl Census {
         had.iter().map(|(_, path)| path.clone()).collect()
     }
 
-    /// Large files of a source that are there, and have next to nothing in them.
+    /// Returns the source's formerly large files that still exist but are now almost empty.
     pub(super) fn gutted(&self, source: &str, manifest: &Manifest) -> Vec<Vec<u8>> {
         let is_gutted = |(size, path): &&(u64, Vec<u8>)| {
             let now = find(manifest, source, path).filter(|item| item.kind == ItemKind::File);
@@ -168,7 +175,7 @@ impl Census {
     }
 }
 
-/// Its items, which are sorted by source.
+/// Returns a source's items. Manifest items are sorted by source.
 pub(crate) fn of_source<'m>(manifest: &'m Manifest, source: &str) -> &'m [Item] {
     let items = &manifest.items[..];
     let begin = items.partition_point(|item| item.key.source.as_str() < source);
@@ -176,13 +183,13 @@ pub(crate) fn of_source<'m>(manifest: &'m Manifest, source: &str) -> &'m [Item] 
     items.get(begin..end).unwrap_or_default()
 }
 
-/// Whether they are a snapshot of which only its root has a record.
+/// Returns whether the items are an undecrypted snapshot, which has only a root record.
 fn is_unopened(items: &[Item]) -> bool {
     items.iter().filter(|item| item.kind == ItemKind::Record).count() == 1
 }
 
-/// The directories that are there, with how much they hold: those of so many levels from the top that all can be
-/// followed.
+/// Returns each directory with its item count, down to the deepest level at which all directories
+/// can be tracked.
 fn directories(items: &[Item]) -> BTreeMap<&[u8], u64> {
     let level = |path: &[u8]| path.iter().filter(|byte| **byte == b'/').count();
     let found = items.iter().filter(|item| item.kind == ItemKind::Directory);
@@ -194,7 +201,7 @@ fn directories(items: &[Item]) -> BTreeMap<&[u8], u64> {
         found.retain(|path| level(path) < first_left_out);
     }
     let held = |path: &[u8]| {
-        // What is beneath stands together, for `0` follows `/`.
+        // Descendants are contiguous, because `0` follows `/` in byte order.
         let [begin, end] = [b'/', b'0'].map(|next| {
             let bound = [path, &[next]].concat();
             items.partition_point(|item| item.key.path < bound)
@@ -204,7 +211,8 @@ fn directories(items: &[Item]) -> BTreeMap<&[u8], u64> {
     found.into_iter().map(|path| (path, held(path))).collect()
 }
 
-/// Directories are there when nothing else is, and files of which only the names are left are as good as gone.
+/// Returns whether an item counts as content. Directories remain when all else is gone, and empty
+/// files are as good as lost.
 fn holds_something(item: &Item) -> bool {
     match item.kind {
         ItemKind::Directory => false,
@@ -218,7 +226,7 @@ fn is_key(item: &Item) -> bool {
     pieces.any(|piece| matches!(piece, Piece::Blob { location: Location::Key, .. }))
 }
 
-/// Whether a source has something at a path.
+/// Returns whether a source has content at `path`.
 pub(super) fn has(manifest: &Manifest, source: &str, path: &[u8]) -> bool {
     find(manifest, source, path).is_some_and(holds_something)
 }

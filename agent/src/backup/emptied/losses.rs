@@ -1,48 +1,49 @@
-//! When something counts as emptied, and what it held before. Pure.
+//! Thresholds for deciding that a source was emptied, and for finding the last backup with its
+//! content. Performs no I/O.
 
-/// Losing less than so many is an ordinary change, unless nothing is left.
+/// Losing fewer items than this is a normal change, unless none remain.
 const LOST_MIN: u64 = 5;
-/// Emptying takes a while, and backups of changes see it in steps.
+/// Comparison window. Emptying takes time, and change-triggered backups see it in steps.
 const WINDOW_MILLIS: u64 = 3_600_000;
-/// What held so much of the most, in per cent, is as full.
+/// A backup with at least this percentage of the peak count is considered full.
 const FULL_PERCENT: u64 = 95;
 
-/// What a point held.
+/// The item count of one backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Held {
     pub(crate) point: u64,
-    /// When that was seen.
+    /// When the count was observed.
     pub(crate) at_millis: u64,
     pub(crate) items: u64,
 }
 
-/// Whether `left` of so much is a loss that nobody makes every day. Parts are emptied or not: what people keep
-/// in a directory changes more than a whole source does.
+/// Returns whether a drop from `held` to `left` items is abnormal. A part counts only if it is
+/// completely emptied, because directories vary more than whole sources.
 pub(crate) const fn is_loss(held: u64, left: u64, is_part: bool) -> bool {
     let lost = held.saturating_sub(left);
     let is_large = lost >= LOST_MIN;
     if left == 0 { lost > 0 && (is_large || !is_part) } else { !is_part && is_large && lost > left }
 }
 
-/// Whether most of so many bytes is gone.
+/// Returns whether more than half of the bytes are gone.
 pub(crate) const fn is_loss_of_bytes(held: u64, left: u64) -> bool {
     left < held.div_ceil(2)
 }
 
-/// Whether two numbers of items are about the same.
+/// Returns whether two item counts are about the same.
 pub(crate) fn is_close(a: u64, b: u64) -> bool {
     let (less, more) = (a.min(b), a.max(b));
     less * 100 >= more * FULL_PERCENT
 }
 
-/// Takes in what the newest point holds. What the last full one held, if that is lost now by a rule that takes the
-/// most there was.
+/// Adds the newest count to the history. If `is_lost` returns `true` for the peak count, returns
+/// the last full backup.
 pub(crate) fn follow(
     seen: &mut Vec<Held>,
     now: Held,
     is_lost: impl Fn(u64) -> bool,
 ) -> Option<Held> {
-    // The one before counts however old it is.
+    // Always keep the preceding count, however old it is.
     let old = |held: &Held| now.at_millis.saturating_sub(held.at_millis) > WINDOW_MILLIS;
     let last = seen.pop();
     seen.retain(|held| !old(held));
@@ -54,7 +55,7 @@ pub(crate) fn follow(
         *seen = vec![now];
         return full;
     }
-    // Those that held less than a newer one are never asked for.
+    // A count that is no higher than a newer one is never needed.
     seen.retain(|held| held.items > now.items);
     seen.push(now);
     None
@@ -96,10 +97,10 @@ mod tests {
             }
             found
         };
-        // What was added or went shortly before is no reason to name an older point.
+        // A small change shortly before the loss does not cause an older backup to be named.
         let steps = [(0, 151), (1, 150), (2, 90), (2, 76), (3, 40), (4, 0)];
         assert_eq!(follow_all(&steps), [(5, 2), (6, 5)]);
-        // Once a night, and slowly over days.
+        // Nightly backups: a sudden loss, then a slow decline over days.
         assert_eq!(follow_all(&[(0, 9), (1440, 0), (2880, 0)]), [(2, 1)]);
         assert_eq!(follow_all(&[(0, 100), (1440, 60), (2880, 40), (4320, 21)]), []);
     }

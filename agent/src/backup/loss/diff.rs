@@ -1,4 +1,5 @@
-//! The difference between the items of two backups, and the sample of changed items whose content is compared. Pure.
+//! Computes the difference between the items of two backups, and samples the changed items for
+//! content comparison. Performs no I/O.
 
 use std::cmp::Ordering;
 
@@ -10,7 +11,7 @@ use crate::sources::loss::Comparison;
 /// Number of changed items of one source and type whose content is compared per backup.
 const SAMPLE_MAX: usize = 32;
 
-/// What changed from one backup to a later one.
+/// The changes from one backup to a later one.
 #[derive(Debug, Default)]
 pub(crate) struct ItemDiff {
     /// The old versions of items that are gone or have different content, sorted.

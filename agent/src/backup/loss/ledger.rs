@@ -1,5 +1,6 @@
-//! Records the items that one source lost within the detection window, and decides when they add up to a mass loss.
-//! Items are identified by keyed hashes, so the ledger holds no names or content. Pure.
+//! Records the items that one source lost within the detection window, and decides when they add up
+//! to a mass loss. Items are identified by keyed hashes, so the ledger holds no names or content.
+//! Performs no I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 
@@ -73,7 +74,7 @@ impl<'a> Step<'a> {
         (self.rules.comparison)(item).is_some()
     }
 
-    /// The source's items in the later backup.
+    /// Returns the source's items in the later backup.
     fn items(&self) -> impl Iterator<Item = &'a Item> {
         of_source(self.current, self.source).iter().filter(|item| self.counts(item))
     }
@@ -168,7 +169,8 @@ impl SourceLedger {
         *self = Self { incidents: std::mem::take(&mut self.incidents), ..Self::default() };
     }
 
-    /// The backup and item count from before a mass deletion, if the last step was part of one.
+    /// Returns the backup and item count from before a mass deletion, if the last step was part of
+    /// one.
     pub(super) fn before_deletion(&self) -> Option<(u64, u64)> {
         let mut incidents = self.incidents.iter().filter(|_| self.is_covered);
         let deletion = incidents.find(|it| !it.is_overwrite && !it.is_in_bytes)?;
@@ -343,7 +345,8 @@ impl SourceLedger {
         });
     }
 
-    /// Whether a deleted file has a new sibling with one more extension, such as `NAME.locked`.
+    /// Returns whether a deleted file has a new sibling with an additional extension, such as
+    /// `NAME.locked`.
     fn has_locked_copy(&self, step: &Step<'_>, item: &Item) -> bool {
         let (items, prefix) =
             (of_source(step.current, step.source), [&item.key.path, &b"."[..]].concat());

@@ -21,7 +21,7 @@ use crate::backup::{BackupError, opening};
 /// Limit on the size of a manifest or key bundle, in case a coordinator keeps sending.
 const BUNDLE_BYTES_MAX: usize = 1 << 30;
 
-/// One backup of this cluster.
+/// Reads one backup of this cluster.
 pub(super) struct BackupReader<'a> {
     shelf: &'a Shelf<'a>,
     head: Head,
@@ -88,7 +88,7 @@ impl<'a> BackupReader<'a> {
         self.keys.get_or_try_init(open).await
     }
 
-    /// The complete list of the backup's items.
+    /// Returns the backup's manifest with the complete item list.
     pub(super) async fn manifest(&self) -> Result<Manifest, BackupError> {
         let manifest = self.manifest_file(self.head.manifest).await?;
         let base = manifest.form.base();
@@ -106,7 +106,7 @@ impl<'a> BackupReader<'a> {
         Ok(opened.map_err(opening("the manifest of an earlier backup"))?.manifest)
     }
 
-    /// The pieces of an item's content that hold its first `length` bytes.
+    /// Reads the pieces of an item's content that hold its first `length` bytes.
     pub(super) async fn content(
         &self,
         item: &Item,

@@ -1,5 +1,6 @@
-//! Recognizes rotation: an item is deleted because a successor with a similar name replaces it, as with logs, dated
-//! dumps, release directories and ConfigMaps with a hash suffix. Pure.
+//! Recognizes rotation, in which an item is deleted because a successor with a similar name
+//! replaces it, as with logs, dated dumps, release directories and ConfigMaps with a hash suffix.
+//! Performs no I/O.
 
 const SEPARATORS: &[u8] = b"/.-_: ";
 const COMPRESSED: [&[u8]; 5] = [b".gz", b".zst", b".xz", b".bz2", b".lz4"];
@@ -11,7 +12,7 @@ pub(super) enum Varying {
     All,
 }
 
-/// The name that a path shares with the other members of its series.
+/// Returns the name that a path shares with the other members of its series.
 pub(super) fn series(path: &[u8], varying: Varying) -> Vec<u8> {
     let path = log_name(path).unwrap_or_else(|| uncompressed(path));
     let mut tokens: Vec<&[u8]> = path.split_inclusive(|byte| SEPARATORS.contains(byte)).collect();
@@ -34,12 +35,12 @@ pub(super) fn series(path: &[u8], varying: Varying) -> Vec<u8> {
     name
 }
 
-/// Whether a path names a log file, rotated or not.
+/// Returns whether a path names a log file, rotated or not.
 pub(super) fn is_log(path: &[u8]) -> bool {
     log_name(path).is_some()
 }
 
-/// The path of a log file without its rotation suffix: `app.log` for `app.log.2.gz`.
+/// Returns the path of a log file without its rotation suffix: `app.log` for `app.log.2.gz`.
 fn log_name(path: &[u8]) -> Option<&[u8]> {
     let path = uncompressed(path);
     let end = path.iter().rposition(|byte| !byte.is_ascii_digit() && !b".-_".contains(byte))?;
@@ -50,7 +51,8 @@ fn uncompressed(path: &[u8]) -> &[u8] {
     COMPRESSED.iter().find_map(|suffix| path.strip_suffix(*suffix)).unwrap_or(path)
 }
 
-/// Whether a word is hexadecimal, or has no vowels, like the suffixes that Kubernetes and Kustomize generate.
+/// Returns whether a word is hexadecimal or has no vowels, like the suffixes that Kubernetes and
+/// Kustomize generate.
 fn is_hash(word: &[u8]) -> bool {
     let is_consonant_or_digit =
         |byte: &u8| byte.is_ascii_digit() || byte.is_ascii_lowercase() && !b"aeiouy".contains(byte);

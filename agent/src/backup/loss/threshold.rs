@@ -1,4 +1,5 @@
-//! Decides whether the lost items of a group are a mass loss, and which backups precede it. Pure.
+//! Decides whether the lost items of a group are a mass loss, and which backups precede it.
+//! Performs no I/O.
 
 use serde::{Deserialize, Serialize};
 
@@ -9,7 +10,7 @@ use crate::sources::loss::{Damage, GroupScope};
 const MOST_MARGIN: u64 = 20;
 /// Percentage points added to the threshold for narrow groups.
 const NEARLY_ALL_MARGIN: u64 = 50;
-/// Losses this shortly before a mass loss are taken for its beginning.
+/// Losses within this time before a mass loss are treated as its beginning.
 const ONSET_MILLIS: u64 = 3_600_000;
 
 /// A group's scope and the hash of its name.
@@ -60,21 +61,22 @@ fn reaches(lost: u64, total: u64, percent: u64) -> bool {
     u128::from(lost) * 100 >= u128::from(total) * u128::from(percent.min(100))
 }
 
-/// Whether `lost` reaches the higher threshold, which applies to weaker evidence.
+/// Returns whether `lost` reaches the higher threshold, which applies to weaker evidence.
 pub(super) fn is_most(lost: u64, total: u64, config: &LossDetectionConfig) -> bool {
     reaches(lost, total, config.threshold_percent + MOST_MARGIN)
 }
 
-/// Whether these losses could reach a threshold in a group of any size.
+/// Returns whether these losses could reach a threshold in a group of any size.
 pub(super) fn is_reachable(lost: &[&LostItem], config: &LossDetectionConfig) -> bool {
     lost.len() as u64 >= config.min_items || lost.iter().any(|it| it.damage == Damage::Corrupted)
 }
 
-/// The backups to hold if a group has a mass loss; otherwise none. `intact` has the first backup of each remaining item.
+/// Returns the backups to hold if a group has a mass loss, or an empty list. `intact` has the first
+/// backup of each remaining item.
 ///
-/// Every backup that was followed by a loss is a possible baseline, and only its own items count. New items therefore
-/// cannot hide a loss. The newest baseline that reaches the threshold is held, and also an older one if the loss began
-/// before that.
+/// Every backup that was followed by a loss is a possible baseline, and only its own items count.
+/// New items therefore cannot hide a loss. The newest baseline that reaches the threshold is held,
+/// and also an older one if the loss began before that.
 pub(super) fn backups_to_hold(
     scope: GroupScope,
     intact: &[u64],

@@ -1,5 +1,5 @@
-//! A command as a source in `agent.toml`. It stands nowhere else: nothing that comes from a coordinator
-//! can name a program.
+//! Configuration of the command source. Commands come only from `agent.toml`, so a coordinator can
+//! never choose a program to run.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -12,7 +12,7 @@ use super::{CommandSource, Traces};
 use crate::sources::loss::{FILE_RULES, LossRules};
 use crate::sources::{Kind, Opening, Said, Settings, Source, SourceError, Table};
 
-/// The output of a command.
+/// The registry entry for command sources.
 pub(crate) const KIND: Kind = Kind {
     name: "command",
     read,
@@ -25,28 +25,28 @@ pub(crate) const KIND: Kind = Kind {
     findings: &[],
 };
 
-/// Stands for the path of a file that the program is to write.
+/// Placeholder for the path of the file that the program writes.
 pub(super) const OUTPUT: &str = "{output}";
 
-/// No other source is backed up while a command runs.
+/// Maximum timeout. No other source is backed up while a command runs.
 const TIMEOUT_SECONDS_MAX: u64 = 7 * 24 * 3600;
-/// What has a longer name could be backed up, and not restored.
+/// Maximum file name length. A longer name could be backed up but not restored.
 const NAME_BYTES_MAX: usize = 255;
 
-/// A command as a source.
+/// Settings of a command source.
 #[derive(Debug, Clone)]
 pub struct CommandConfig {
-    /// The program and its arguments. No shell looks at them.
+    /// The program and its arguments. They are not interpreted by a shell.
     pub command: Vec<String>,
-    /// What its output is called in a point.
+    /// The name of the output file in the backup.
     pub file: String,
-    /// An output with fewer bytes is none.
+    /// Minimum output size. Smaller output is treated as a failure.
     pub min_bytes: u64,
-    /// After so long the program is ended, and has failed.
+    /// Time after which the program is killed and treated as failed.
     pub timeout_seconds: u64,
-    /// Whether its output goes into the key bundle.
+    /// Whether the output is stored in the key bundle.
     pub is_key: bool,
-    /// Where it is run.
+    /// The working directory.
     pub directory: PathBuf,
 }
 
@@ -64,12 +64,12 @@ struct Keys {
     key: bool,
 }
 
-/// A command as people write it.
+/// The `command` value as written in the configuration.
 #[derive(Deserialize)]
 #[serde(untagged, expecting = "expected a list of strings: the program and its arguments")]
 enum Written {
     List(Vec<String>),
-    /// As for a shell.
+    /// A shell-style command line, which is rejected with an explanation.
     Line(String),
 }
 
@@ -119,7 +119,7 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
 
 impl Settings for CommandConfig {
     fn say(&self, said: &mut Said) {
-        // How much it has to give, and how soon, changes nothing in a point.
+        // The minimum size and the timeout do not affect the backup's content.
         let Self { command, file, min_bytes: _, timeout_seconds: _, is_key, directory: _ } = self;
         command.iter().for_each(|part| said.is("command", part));
         said.is("file", file);

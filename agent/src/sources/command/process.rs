@@ -1,4 +1,4 @@
-//! A program that is run for what it gives: in its own group of processes, and for no longer than it may.
+//! Runs a source command in its own process group, with a timeout.
 
 use std::fs::File;
 use std::io::{Error, ErrorKind, Read, Seek, SeekFrom};
@@ -16,10 +16,10 @@ use tokio::time::{Instant, timeout_at};
 
 use super::config::{CommandConfig, OUTPUT};
 
-/// Of what it says, the end tells why it failed.
+/// Number of bytes kept from the end of standard error to explain a failure.
 const SAID_BYTES: u64 = 2000;
 
-/// A running program.
+/// A running source command.
 pub(super) struct Process<'t> {
     child: Child,
     traces: &'t Traces,
@@ -28,17 +28,18 @@ pub(super) struct Process<'t> {
     limit: Limit,
 }
 
-/// What there is of a program on this machine. Others than who waits for it can take that away.
+/// The command's process group and temporary directory. Threads other than the waiting one can
+/// clean them up.
 #[derive(Default)]
 pub(super) struct Traces(Mutex<State>);
 
 #[derive(Default)]
 struct State {
-    /// Its processes, until it has ended.
+    /// The process group, until the command exits.
     group: Option<Pid>,
-    /// Of its own, gone with it.
+    /// The command's temporary directory.
     directory: Option<PathBuf>,
-    /// Whether no program may begin any more.
+    /// Whether starting further commands is forbidden.
     is_closed: bool,
 }
 
@@ -47,7 +48,7 @@ impl Traces {
         self.0.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Ends the program, removes what it wrote, and lets none begin afterwards.
+    /// Kills the command, removes its output and prevents further commands from starting.
     pub(super) fn close(&self) {
         let mut state = self.state();
         state.is_closed = true;
@@ -61,7 +62,7 @@ impl Traces {
 
 impl State {
     fn clear(&mut self) {
-        // With all that it began: nobody takes what they give.
+        // Kill the whole group, because the output of child processes is no longer needed.
         if let Some(group) = self.group.take() {
             let _ = kill_process_group(group, Signal::KILL);
         }
@@ -71,7 +72,7 @@ impl State {
     }
 }
 
-/// Waits for it as long as it may run.
+/// The deadline for blocking waits on the command.
 #[derive(Clone)]
 struct Limit {
     runtime: Handle,
@@ -87,7 +88,8 @@ impl Limit {
 }
 
 impl<'t> Process<'t> {
-    /// Runs a command. What it writes stands in a directory below `spool` for as long as it is read.
+    /// Starts the command. Its output files are kept in a directory under `spool` while they are
+    /// read.
     pub(super) fn begin(
         config: &CommandConfig,
         spool: &Path,
@@ -98,7 +100,8 @@ impl<'t> Process<'t> {
         if state.is_closed {
             return Err(ErrorKind::Interrupted.into());
         }
-        // The program runs in another directory than the agent. Sources are read one after the other.
+        // The path must be absolute, because the command has a different working directory. A fixed
+        // name is safe, because sources are read sequentially.
         let directory = std::path::absolute(spool)?.join("command");
         crate::home::make_directory(&directory).map_err(Error::other)?;
         let begun = Self::begin_in(config, state.directory.insert(directory), runtime, traces);
@@ -138,7 +141,8 @@ impl<'t> Process<'t> {
         Ok(Self { child, traces, file, said, limit })
     }
 
-    /// What it gives: its standard output, or the file that it was told to write, once it has ended.
+    /// Returns a reader for the command's standard output or, after the command has exited, for its
+    /// output file.
     pub(super) fn output(&mut self) -> Result<Box<dyn Read + Send>, Error> {
         let Some(path) = self.file.clone() else {
             let from = self.child.stdout.take().ok_or(ErrorKind::NotFound)?;
@@ -146,14 +150,14 @@ impl<'t> Process<'t> {
         };
         let group = self.traces.state().group;
         self.end()?;
-        // They may be writing still, and nobody hears how they end.
+        // Background processes may still be writing, and their exit status cannot be observed.
         if group.is_some_and(|group| test_kill_process_group(group).is_ok()) {
             self.traces.state().group = group;
             return Err(Error::other(
                 "it left background processes running: make it wait for them",
             ));
         }
-        // To open a pipe would wait for ever.
+        // Opening a FIFO would block forever.
         if !path.is_file() {
             return Err(Error::other(format!(
                 "it exited successfully but wrote no file to {OUTPUT}"
@@ -162,7 +166,7 @@ impl<'t> Process<'t> {
         Ok(Box::new(File::open(path)?))
     }
 
-    /// Waits for its end.
+    /// Waits for the command to exit, and fails unless it succeeded.
     pub(super) fn end(&mut self) -> Result<(), Error> {
         let status = self.limit.wait(self.child.wait())?;
         self.traces.state().group = None;
@@ -175,7 +179,7 @@ impl<'t> Process<'t> {
         }
     }
 
-    /// The end of what it wrote to its standard error.
+    /// Returns the end of the command's standard error.
     pub(super) fn said(&mut self) -> String {
         let mut text = Vec::new();
         let length = self.said.metadata().map_or(0, |found| found.len());
@@ -191,7 +195,7 @@ impl Drop for Process<'_> {
     }
 }
 
-/// Output that is waited for as long as its program may run.
+/// Reads the command's standard output, subject to the timeout.
 struct Output {
     from: ChildStdout,
     limit: Limit,

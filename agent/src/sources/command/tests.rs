@@ -40,19 +40,19 @@ fn outputs() {
     for (command, expected) in [
         (&["printf", "%s", "a b"][..], Ok("a b")),
         (&["cat", "here"], Ok("a file beside the config")),
-        // No shell takes anything apart.
+        // Arguments are not expanded by a shell.
         (&["printf", "%s", "$HOME *"], Ok("$HOME *")),
         (&["sh", "-c", "printf abc > {output}; echo noise"], Ok("abc")),
         (&["sh", "-c", "printf abcdef; exit 3"], Err(())),
         (&["sh", "-c", "printf abcdef > {output}; exit 3"], Err(())),
         (&["sh", "-c", "printf abcdef; kill -9 $$"], Err(())),
-        // As the manual has it for pipes.
+        // The form that the manual recommends for pipelines.
         (&["bash", "-o", "pipefail", "-c", "(printf abcdef; exit 3) | cat"], Err(())),
         (&["printf", "ab"], Err(())),
         (&["true", "{output}"], Err(())),
         (&["mkfifo", "{output}"], Err(())),
         (&["no-such-program"], Err(())),
-        // It ends, and what it began goes on; it hangs, and writes or not.
+        // Commands that hang, write forever or leave background processes running.
         (&["sh", "-c", "printf abc; sleep 60"], Err(())),
         (&["sh", "-c", "printf abc > {output}; sleep 60"], Err(())),
         (&["sh", "-c", "printf abc > {output}; sleep 60 &"], Err(())),
@@ -64,7 +64,7 @@ fn outputs() {
         assert_eq!(found, expected.map_err(|()| INCOMPLETE), "{command:?}");
         assert_eq!(std::fs::read_dir(temp.path().join("spool")).unwrap().count(), 0, "{command:?}");
     }
-    // An agent that was started with a relative path has such ones.
+    // The spool path is relative if the agent was started with a relative path.
     let up: PathBuf = std::env::current_dir().unwrap().iter().skip(1).map(|_| "..").collect();
     let spool = up.join(temp.path().strip_prefix("/").unwrap()).join("spool");
     let writes = source(temp.path(), &["cp", "here", "{output}"]);

@@ -1,4 +1,4 @@
-//! A Consul as a source in `agent.toml`.
+//! Configuration of the Consul source in `agent.toml`.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -11,7 +11,7 @@ use super::{finding_kinds, source};
 use crate::archives::{Addresses, ITEMS, Patience, TlsFiles};
 use crate::sources::{Kind, Opening, Said, Settings, Source, SourceError, Table};
 
-/// The servers of one datacenter of Consul.
+/// The registry entry for Consul sources. One source covers one datacenter.
 pub(crate) const KIND: Kind = Kind {
     name: "consul",
     read,
@@ -24,7 +24,7 @@ pub(crate) const KIND: Kind = Kind {
     findings: finding_kinds::ALL,
 };
 
-/// A Consul as a source.
+/// Settings of a Consul source.
 #[derive(Debug, Clone)]
 pub struct ConsulConfig {
     pub(super) addresses: Vec<String>,

@@ -1,4 +1,4 @@
-//! What is told of a Consul alone. The subject is its source's name in `agent.toml`.
+//! Finding kinds specific to Consul. The subject is the source's name in `agent.toml`.
 
 proto_types::finding_kinds! {
     /// The agent cannot read Consul's gossip encryption keys, which snapshots do not contain.

@@ -1,4 +1,5 @@
-//! What a point says of Consul's keys, and the file with what its servers need beside a snapshot. Pure.
+//! Backup records for Consul KV entries, and the `keys.json` file with the secrets that Consul
+//! servers need in addition to a snapshot.
 
 use agent_archive::Product;
 use agent_archive::consul::Key;
@@ -9,7 +10,8 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 use crate::archives::{Record, is_record_of};
 use crate::sources::loss::{Comparison, GroupScope, LossRules, top_folder};
 
-/// Before the name of each key in a point, as in Consul's API: any name may be a key's.
+/// Path prefix of KV entries in a backup, as in Consul's API. It avoids collisions with other
+/// items, because a key can have any name.
 pub(super) const FOLDER: &str = "kv/";
 
 /// Keys count toward a mass loss, grouped by their top-level folder.
@@ -29,12 +31,13 @@ pub(super) fn record_of(key: &Key) -> Record {
     Record { of: Some(Product::Consul), about, mark: key.mark(), modified_ms: None }
 }
 
-/// `keys.json` of a Consul.
+/// The contents of `keys.json` for a Consul source.
 #[derive(Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub(super) struct KeyFile {
-    /// None where there are no ACLs.
+    /// `None` if ACLs are not in use.
     pub(super) acl_bootstrap_token: Option<String>,
-    /// In base64, as `encrypt` takes one; the one in use first, where Consul says which that is.
+    /// Base64-encoded, as Consul's `encrypt` option expects. The primary key is first if Consul
+    /// reports it.
     pub(super) gossip_keys: Vec<String>,
 }
 

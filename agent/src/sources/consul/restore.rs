@@ -1,5 +1,5 @@
-//! A Consul as a target. Keys that are chosen go back by its API (`keys`); with nothing chosen, its whole state is
-//! replaced (`state`).
+//! The Consul restore target. Selected keys are written through the KV API. Without a selection,
+//! the snapshot replaces Consul's whole state.
 
 mod keys;
 mod state;
@@ -14,14 +14,14 @@ use crate::archives::{self, Endpoint, KEYS, Origin, Server, Share, TlsFiles, Tok
 use crate::opened::OpenedPoint;
 use crate::restore::{Fit, Part, Policy, Request, RestoreError, Step, Target};
 
-/// A Consul. What is not said here is as the point has it.
+/// A Consul restore target. Unset options default to the values recorded in the backup.
 #[derive(Default)]
 pub struct Consul {
-    /// Of a server or an agent.
+    /// Address of a Consul server or agent.
     pub address: Option<String>,
-    /// How it is known.
+    /// TLS settings for the connection.
     pub tls: TlsFiles,
-    /// None: the point's bootstrap token.
+    /// ACL token. If `None`, a token from the backup is used.
     pub token: Option<Zeroizing<String>>,
 }
 
@@ -29,12 +29,12 @@ fn is_home(origin: &Origin) -> bool {
     !origin.consul.is_empty()
 }
 
-/// A Consul that answers.
+/// A connection to a reachable Consul server.
 struct Reached {
     server: Server,
-    /// None: it needs none, or none is at hand.
+    /// `None` if no token is required or available.
     token: Option<Token>,
-    /// Those of the point's state.
+    /// The tokens stored in the backup.
     past: Vec<Token>,
 }
 

@@ -1,4 +1,4 @@
-//! One backup of a Consul.
+//! Takes one backup of a Consul source.
 
 use std::collections::BTreeMap;
 
@@ -44,7 +44,7 @@ pub(super) async fn take(
     Ok(taken)
 }
 
-/// The items of a snapshot.
+/// Builds the backup items from a snapshot.
 pub(super) async fn items(
     name: &str,
     endpoints: Vec<Endpoint>,
@@ -67,12 +67,12 @@ pub(super) async fn items(
 #[derive(Deserialize)]
 #[serde(rename_all = "PascalCase")]
 struct Keyring {
-    /// With how many members have each.
+    /// Each key with the number of members that have it.
     keys: Option<BTreeMap<String, u64>>,
     primary_keys: Option<BTreeMap<String, u64>>,
 }
 
-/// None where gossip is not encrypted.
+/// Fetches the gossip encryption keys. Returns an empty list if gossip is not encrypted.
 async fn gossip_keys(server: &Server, token: Option<&Token>) -> Result<Vec<String>, ServerError> {
     let request = server.request(http::Method::GET, "operator/keyring", token);
     let answer = request.query("local-only", true).send().await?;

@@ -1,5 +1,7 @@
-//! One snapshot of Consul in consistent mode. Its leader has a majority confirm it before it begins; what it then says
-//! of that is enforced here, and who leads is asked again afterwards.
+//! Takes a Consul snapshot in consistent mode.
+//!
+//! The leader confirms its leadership with a quorum before it starts. This module validates the
+//! response headers that attest to that, and checks afterwards that the leader has not changed.
 
 use std::path::Path;
 use std::time::Duration;
@@ -17,7 +19,8 @@ async fn leader(server: &Server) -> Result<String, Miss> {
     }
 }
 
-/// The first that knows a leader: each passes on what it is asked.
+/// Connects to the first endpoint that knows a leader. Any endpoint forwards requests to the
+/// leader.
 pub(crate) async fn reach(endpoints: &[Endpoint]) -> Result<Server, Miss> {
     let mut miss = Miss::Server(ServerError::Config("no address is configured".to_owned()));
     for endpoint in endpoints {
@@ -53,7 +56,8 @@ pub(crate) async fn consistent(
     }
 }
 
-/// What the headers lack of a leader's word for the snapshot with this index.
+/// Returns the reason why the headers do not show that the leader served the snapshot with this
+/// index, if any.
 fn unconfirmed(headers: &HeaderMap, index: u64) -> Option<&'static str> {
     let is = |name: &str, value: &str| headers.get(name).is_some_and(|found| found == value);
     if !is("x-consul-knownleader", "true") {

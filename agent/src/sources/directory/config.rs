@@ -1,4 +1,5 @@
-//! A directory as a source in `agent.toml`, and the whole paths that people write in its patterns.
+//! Configuration of the directory source in `agent.toml`, including the conversion of absolute
+//! patterns to relative ones.
 
 use std::path::{Component, Path, PathBuf};
 use std::sync::Arc;
@@ -11,7 +12,7 @@ use crate::patterns::Patterns;
 use crate::sources::loss::FILE_RULES;
 use crate::sources::{Kind, Opening, Said, Settings, Source, SourceConfig, SourceError, Table};
 
-/// A directory tree.
+/// The registry entry for directory sources.
 pub(crate) const KIND: Kind = Kind {
     name: "directory",
     read,
@@ -24,21 +25,21 @@ pub(crate) const KIND: Kind = Kind {
     findings: finding_kinds::ALL,
 };
 
-/// A directory tree as a source. Patterns match paths relative to `path`.
+/// Settings of a directory source. Patterns match paths relative to `path`.
 #[derive(Debug, Clone)]
 pub struct DirectoryConfig {
     /// The root of the tree.
     pub path: PathBuf,
     /// Files whose content goes into the key bundle.
     pub keys: Patterns,
-    /// What to back up; empty: all.
+    /// Patterns of paths to back up. If empty, all paths are included.
     pub include: Patterns,
-    /// What to leave out.
+    /// Patterns of paths to exclude.
     pub exclude: Patterns,
 }
 
 impl DirectoryConfig {
-    /// As a source with this label.
+    /// Wraps the settings in a source configuration with this name.
     #[must_use]
     pub fn named(self, name: &str) -> SourceConfig {
         SourceConfig { name: name.to_owned(), kind: Some(&KIND), settings: Arc::new(self) }
@@ -64,7 +65,7 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     }
     let path = table.base.join(path.unwrap_or_default());
     let root = place(&path);
-    // Above it, it is left out.
+    // A `state_dir` below the root is allowed, and is excluded from the backup.
     if place(table.state_dir) == root {
         table.problems.push(format!(
             "state_dir: same directory as source {}, and state_dir is never backed up: use \
@@ -100,9 +101,9 @@ impl Settings for DirectoryConfig {
     }
 }
 
-/// A pattern that begins with the whole path of its source's root, as people copy it, without that.
+/// Strips the source's root from a pattern that was written as a full path.
 fn beneath(base: &Path, root: &Path, glob: String) -> String {
-    // All others are relative to the root.
+    // Other patterns are already relative to the root.
     if !glob.starts_with('/') && !glob.starts_with("../") {
         return glob;
     }
@@ -113,7 +114,7 @@ fn beneath(base: &Path, root: &Path, glob: String) -> String {
     format!("/{}{end}", rest.to_string_lossy())
 }
 
-/// The one name of what a path leads to, whatever links and `..` it has; also where nothing is yet.
+/// Returns the canonical form of a path. If the path does not exist, it is normalized lexically.
 pub(super) fn place(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| {
         let mut cleaned = PathBuf::new();

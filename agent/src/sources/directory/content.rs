@@ -1,5 +1,5 @@
-//! A file's content in pieces: small files whole, big ones cut at fixed 1 MiB, stretches of zeros
-//! as holes. Tells at the end whether the file stood still while it was read.
+//! Reads a file in pieces of up to 1 MiB, represents runs of zeros as holes, and detects changes
+//! during the read.
 
 use std::fs::File;
 use std::io::{ErrorKind, Read};
@@ -12,29 +12,29 @@ use super::troubles::ATTRIBUTES_UNREADABLE;
 use super::{Stat, attributes_of, is_settled, stat};
 use crate::sources::{End, PIECE_BYTES, PieceData, ReadError, Reading};
 
-/// A file that is being read.
+/// A reader for one regular file.
 pub(super) struct FileReading {
     file: File,
     before: Stat,
-    /// When its source was listed.
+    /// The time at which the source was listed.
     listed: LogTime,
     offset: u64,
-    /// Where data was last found to begin, when the file has holes at all.
+    /// For a sparse file, the most recently found offset at which data starts.
     next_data: Option<u64>,
     sparse: bool,
     grown: bool,
 }
 
 impl FileReading {
-    /// Of an opened file, with what `fstat` said of it.
+    /// Creates a reader from an open file and its `fstat` result.
     pub(super) fn new(file: File, raw: &rustix::fs::Stat, listed: LogTime) -> Self {
         let before = stat(raw);
-        // Fewer blocks on disk than bytes in the file: there must be holes.
+        // A file whose allocated blocks are smaller than its size has holes.
         let sparse = u64::try_from(raw.st_blocks).unwrap_or(0).saturating_mul(512) < before.size;
         Self { file, before, listed, offset: 0, next_data: None, sparse, grown: false }
     }
 
-    /// Whether size, modification and change time are still those of the beginning.
+    /// Returns whether the size, `mtime` and `ctime` are unchanged since the file was opened.
     fn stood_still(&self) -> Result<bool, ReadError> {
         let after = stat(&rustix::fs::fstat(&self.file)?);
         let before = &self.before;
@@ -44,16 +44,16 @@ impl FileReading {
             && after.changed == before.changed)
     }
 
-    /// Whether the next `want` bytes are all in a hole of the file.
+    /// Returns whether the next `want` bytes are all within a hole.
     fn is_hole(&mut self, want: u64) -> Result<bool, ReadError> {
         let end = self.offset + want;
         if self.next_data.is_none_or(|data| data < self.offset) {
             let found = rustix::fs::seek(&self.file, SeekFrom::Data(self.offset));
             self.next_data = match found {
                 Ok(data) => Some(data),
-                // No data up to the end.
+                // There is no more data before the end of the file.
                 Err(rustix::io::Errno::NXIO) => Some(u64::MAX),
-                // A file system that cannot tell: everything is data.
+                // The file system does not support `SEEK_DATA`, so treat everything as data.
                 Err(_) => {
                     self.sparse = false;
                     Some(self.offset)
@@ -65,7 +65,7 @@ impl FileReading {
 
     fn fill(&mut self, bytes: &mut [u8]) -> Result<usize, ReadError> {
         if self.sparse {
-            // Asking for data moved the position.
+            // `SEEK_DATA` moved the file position.
             rustix::fs::seek(&self.file, SeekFrom::Start(self.offset))?;
         }
         let mut have = 0;
@@ -99,7 +99,7 @@ impl Reading for FileReading {
         let mut bytes = Zeroizing::new(vec![0; want]);
         let have = self.fill(&mut bytes)?;
         if have == 0 {
-            // Shorter than it said: `stood_still` will tell.
+            // The file was truncated, which is detected after the read.
             self.offset = self.before.size;
             return Ok(None);
         }
@@ -128,7 +128,7 @@ impl Reading for FileReading {
 }
 
 fn is_zero(bytes: &[u8]) -> bool {
-    // Looks at the first byte alone in nearly all cases, then compares in large steps.
+    // Checking the first byte rejects most pieces. The rest are compared in large chunks.
     bytes.first() == Some(&0) && bytes.chunks(4096).all(|chunk| chunk.iter().all(|b| *b == 0))
 }
 
@@ -169,7 +169,7 @@ mod tests {
         assert_eq!(read(open()), (vec![(true, M)], true));
         std::fs::write(&path, vec![1; M as usize + 1]).unwrap();
         assert_eq!(read(open()), (vec![(true, M), (true, 1)], true));
-        // Zeros that are written out count as a hole too, but only whole pieces.
+        // Explicit zeros also become a hole, but only if they fill a whole piece.
         std::fs::write(&path, vec![0; M as usize + 1]).unwrap();
         assert_eq!(read(open()), (vec![(false, M), (true, 1)], true));
 

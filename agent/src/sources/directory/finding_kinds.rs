@@ -1,4 +1,4 @@
-//! What is told of directories alone.
+//! Finding kinds specific to directory sources.
 
 proto_types::finding_kinds! {
     /// Symlinks point outside all sources. Backups contain the links but not their targets.

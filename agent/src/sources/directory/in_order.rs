@@ -1,19 +1,19 @@
-//! The tree in the order of paths, entry after entry: there may be very many, and there is no list of them all.
+//! Streams the entries of a directory tree in path order, without holding them all in memory.
 
 use bundle::ItemKind;
 
 use super::{DirectorySource, Walk, entry};
 use crate::sources::{Entry, Place, SourceError};
 
-/// What comes next in a tree.
+/// A pending step of the walk.
 enum Step {
     Entry(Entry),
-    /// All that is beneath a directory, whose path ends with `/` here.
+    /// The contents of a directory. The path ends with `/`.
     Beneath(Vec<u8>),
 }
 
 impl Step {
-    /// `a.b` comes between `a` and `a/b`.
+    /// Returns the sort key, under which `a.b` sorts between `a` and `a/b`.
     fn order(&self) -> &[u8] {
         match self {
             Self::Entry(entry) => &entry.path,
@@ -23,13 +23,14 @@ impl Step {
 }
 
 impl DirectorySource {
-    /// Whether each path can be judged by itself. What `include` takes needs the directories above; and that a
-    /// pattern is a name shows when the file is found.
+    /// Returns whether each path can be evaluated independently. Include patterns require adding
+    /// ancestor directories, and a pattern is only known to be a literal name once that file is
+    /// found.
     pub(super) fn is_in_order(&self) -> bool {
         self.selection.include.is_empty() && !self.selection.exclude.may_mean_names()
     }
 
-    /// Hands over everything that is there now, sorted; returns all else that a walk finds.
+    /// Passes every entry to `found` in path order, and returns the rest of the walk's results.
     pub(super) fn walk_in_order(&self, found: &mut dyn FnMut(Entry)) -> Result<Walk, SourceError> {
         let root = rustix::fs::fstat(self.root.fd()).map_err(|error| self.error(error))?;
         let mut walk = Walk::default();
@@ -62,7 +63,7 @@ impl DirectorySource {
     }
 }
 
-/// Adds what was found in a directory, with its subdirectories; the first is taken next.
+/// Pushes a directory's entries and subdirectories so that the smallest path is popped first.
 fn add_steps(steps: &mut Vec<Step>, walk: &mut Walk, below: Vec<Vec<u8>>) {
     let from = steps.len();
     steps.extend(std::mem::take(&mut walk.entries).into_iter().map(Step::Entry));

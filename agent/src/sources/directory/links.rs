@@ -1,5 +1,5 @@
-//! Links of a directory that lead to what no source has: a point holds the links alone, and whoever restores it
-//! elsewhere finds nothing behind them.
+//! Detects symbolic links whose targets are outside all directory sources. A backup contains only
+//! the links, so they would dangle when restored on another machine.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -12,7 +12,7 @@ use super::config::place;
 use super::troubles::LINK_OUTSIDE;
 use crate::sources::{Entry, SourceConfig, Troubles, configs_of};
 
-/// What packages and the running system make by themselves. Links to it are in every `/etc`.
+/// Directories that packages or the running system recreate. Every `/etc` has links into them.
 const MADE_AGAIN: [&str; 12] = [
     "/usr",
     "/lib",
@@ -27,17 +27,18 @@ const MADE_AGAIN: [&str; 12] = [
     "/nix/store",
     "/gnu/store",
 ];
-/// And below it, what people put there.
+/// Subdirectories of the system directories that hold user-managed files.
 const MADE_BY_HAND: [&str; 2] = ["/usr/local", "/dev/shm"];
 
-/// The places of all directories that are sources.
+/// Returns the canonical roots of all directory sources.
 pub(super) fn places(sources: &[SourceConfig]) -> Vec<PathBuf> {
     configs_of(sources)
         .map(|(_, directory): (_, &DirectoryConfig)| place(&directory.path))
         .collect()
 }
 
-/// A trouble for each link below `root` that leads out of all these places; without any, nobody asks.
+/// Returns an issue for each link under `root` whose target is outside all of `places`. The check
+/// is skipped if `places` is empty.
 pub(super) fn troubles(root: &Path, entries: &[Entry], places: &[PathBuf]) -> Troubles {
     if places.is_empty() {
         return Vec::new();
@@ -45,7 +46,7 @@ pub(super) fn troubles(root: &Path, entries: &[Entry], places: &[PathBuf]) -> Tr
     let has_files = entries.iter().any(|e| e.kind == ItemKind::File && e.size > 0);
     let is_outside = |target: &Path| {
         let is_made = MADE_AGAIN.iter().any(|made| target.starts_with(made));
-        // Where links are all there is, somebody may have meant what they lead to.
+        // If the tree contains only links, the user probably wanted to back up their targets.
         let is_by_hand = MADE_BY_HAND.iter().any(|made| target.starts_with(made));
         let counts = !has_files || !is_made || is_by_hand;
         counts && !places.iter().any(|place| target.starts_with(place))
@@ -58,7 +59,8 @@ pub(super) fn troubles(root: &Path, entries: &[Entry], places: &[PathBuf]) -> Tr
     links.map(|link| (LINK_OUTSIDE, link.path.clone())).collect()
 }
 
-/// Where a link leads, if a file or a directory is there, or something that this user may not see.
+/// Returns the link's target if it is a file or directory, or if permission to inspect it is
+/// denied.
 fn target(link: &Path) -> Option<PathBuf> {
     match link.metadata() {
         Ok(found) => (found.is_file() || found.is_dir()).then(|| place(link)),
@@ -114,7 +116,7 @@ mod tests {
         };
         assert_eq!(find(&["live"]), ["archived", "directory", "elsewhere"]);
         assert_eq!(find(&["live", "archive"]), ["elsewhere"]);
-        // Nothing but links.
+        // The tree now contains only links.
         std::fs::remove_file(top.join("live/key")).unwrap();
         assert_eq!(find(&["live", "archive"]), ["elsewhere", "system"]);
     }

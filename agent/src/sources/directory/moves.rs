@@ -1,4 +1,4 @@
-//! What was there all the time, and was missed: renamed after it was listed and before it was read.
+//! Detects files that a backup missed because they were renamed between listing and reading.
 
 use std::collections::HashSet;
 use std::hash::{BuildHasher, RandomState};
@@ -9,7 +9,7 @@ use bundle::ItemKind;
 use super::{Stat, inode_of};
 use crate::sources::Entry;
 
-/// What moved while a tree was read.
+/// Tracks files that move while a tree is being read.
 #[derive(Default)]
 pub(super) struct Moves {
     state: Mutex<State>,
@@ -18,13 +18,14 @@ pub(super) struct Moves {
 #[derive(Default)]
 struct State {
     hasher: RandomState,
-    /// Which file was listed where: there may be very many, and few are ever asked for.
+    /// Hashes of the listed `(path, inode)` pairs. There can be very many, and few are ever looked
+    /// up.
     listed: HashSet<u64>,
-    /// Files that were not where they were listed.
+    /// Inodes that were not found at their listed paths.
     lost: HashSet<u64>,
-    /// Places where they were listed.
+    /// The paths at which those inodes were listed.
     left: HashSet<Vec<u8>>,
-    /// Files that were read in the places of others.
+    /// Inodes that were read at the paths of other files.
     found: HashSet<u64>,
 }
 
@@ -33,12 +34,12 @@ impl Moves {
         self.state.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// Begins anew.
+    /// Resets the tracker.
     pub(super) fn begin(&self) {
         *self.state() = State::default();
     }
 
-    /// Notes what is listed.
+    /// Records a listed entry.
     pub(super) fn add(&self, entry: &Entry) {
         if let Some(file) = file(entry) {
             let mut state = self.state();
@@ -47,7 +48,7 @@ impl Moves {
         }
     }
 
-    /// Notes what was found where something was listed; `None`: nothing.
+    /// Records the file found at a listed path, or `None` if it was missing.
     pub(super) fn read(&self, listed: &Entry, found: Option<&Stat>) {
         let Some(inode) = listed.version.map(inode_of) else { return };
         let found = found.map(|found| found.inode);
@@ -60,17 +61,18 @@ impl Moves {
         state.found.extend(found);
     }
 
-    /// Whether everything was where it was listed.
+    /// Returns whether every file was found at its listed path.
     pub(super) fn is_empty(&self) -> bool {
         self.state().lost.is_empty()
     }
 
-    /// The paths, in a new listing, of files that the one before had under other names and whose content nobody
-    /// read.
+    /// Returns the paths, in a new listing, of files that were previously listed under another name
+    /// and were never read.
     pub(super) fn missed(&self, now: &[Entry]) -> Vec<Vec<u8>> {
         let state = self.state();
         let lost = || now.iter().filter_map(file).filter(|(_, inode)| state.lost.contains(inode));
-        // Where it was listed, it was read, or is as the last point has it.
+        // A file that is still at a listed path was either read or is unchanged since the previous
+        // backup.
         let is_known = |(path, inode): &(&[u8], u64)| {
             state.listed.contains(&state.hasher.hash_one((path, inode)))
                 && !state.left.contains(*path)
@@ -82,7 +84,7 @@ impl Moves {
     }
 }
 
-/// An entry that is no directory, with its inode.
+/// Returns the path and inode of an entry, unless it is a directory.
 fn file(entry: &Entry) -> Option<(&[u8], u64)> {
     let version = entry.version.filter(|_| entry.kind != ItemKind::Directory)?;
     Some((&entry.path[..], inode_of(version)))
@@ -125,16 +127,16 @@ mod tests {
         };
         let listed = [entry("a", 1), entry("b", 2), entry("c", 1)];
         for (read, now, missed) in [
-            // Everything is where it was, or gone for good.
+            // Every file is in place or was deleted.
             ([Some(1), Some(2), Some(1)], vec![("a", 1), ("b", 2), ("c", 1)], vec![]),
             ([Some(1), None, Some(1)], vec![("a", 1), ("c", 1)], vec![]),
-            // Renamed, and nobody read it.
+            // A file was renamed and never read.
             ([Some(1), None, Some(1)], vec![("a", 1), ("c", 1), ("new", 2)], vec!["new"]),
-            // Another one took its place.
+            // Another file replaced it.
             ([Some(1), Some(9), Some(1)], vec![("b", 9), ("b.1", 2)], vec!["b.1"]),
-            // Two changed places, and both were read.
+            // Two files were swapped, and both were read.
             ([Some(2), Some(1), Some(1)], vec![("a", 2), ("b", 1), ("c", 1)], vec![]),
-            // Its other name was read.
+            // The file was read through another hard link.
             ([None, Some(2), Some(1)], vec![("b", 2), ("c", 1), ("new", 1)], vec![]),
             ([None, Some(2), None], vec![("b", 2), ("new", 1)], vec!["new"]),
         ] {

@@ -1,5 +1,7 @@
-//! A directory as a target: what a point has is written into it as files, whatever it came from. What is
-//! there is looked at, kept where it is overwritten, written without ever following a link, and compared.
+//! The directory restore target, which writes backup items from any source as files.
+//!
+//! It inspects the existing files, saves those it will overwrite, writes without following symbolic
+//! links, and compares the result with the backup.
 
 mod apply;
 mod attributes;
@@ -33,11 +35,11 @@ use crate::restore::{
 };
 use crate::shown;
 
-/// A directory to restore into; made if it does not exist. With several sources in the point, each gets a
-/// directory of its name in it, unless one of them alone goes there.
+/// A directory to restore into. It is created if it does not exist. If the backup has several
+/// sources, each gets its own subdirectory, unless only one of them is restored here.
 #[derive(Debug, Clone)]
 pub struct Directory {
-    /// Where it is.
+    /// Path of the directory.
     pub to: PathBuf,
 }
 
@@ -67,11 +69,11 @@ impl Target for Directory {
 }
 
 impl Directory {
-    /// Looks at the directory and decides what to do with every chosen item. Changes nothing.
+    /// Inspects the directory and plans an action for every selected item. Changes nothing.
     ///
     /// # Errors
-    /// When nothing matches, an item is unsafe, or the directory cannot be read. Conflicts are part of the
-    /// plan.
+    /// Fails if nothing matches, an item is unsafe, or the directory cannot be read. Conflicts are
+    /// recorded in the plan and are not errors.
     pub async fn files<'p>(
         &self,
         point: &'p OpenedPoint,
@@ -129,7 +131,8 @@ impl Directory {
     }
 }
 
-/// The one of several sources that goes there alone: who restores it says what place it is to have.
+/// Returns the selected source if exactly one of several is selected. It is restored directly into
+/// the target, without a subdirectory.
 fn only_source<'c>(choice: &'c Choice, manifest: &Manifest) -> Option<&'c str> {
     let mut sources = choice.sources.as_ref().filter(|_| manifest.proofs.len() > 1)?.iter();
     sources.next().filter(|_| sources.next().is_none()).map(String::as_str)
@@ -145,15 +148,15 @@ const fn kind(item: &Item) -> &'static str {
     }
 }
 
-/// What a restore does in a directory.
+/// A planned restore into a directory.
 pub struct Files<'p> {
     point: &'p OpenedPoint,
     to: PathBuf,
     safety_directory: Option<PathBuf>,
     plan: Arc<TreePlan>,
-    /// The directory, once nobody else may restore into it.
+    /// The target tree, once it is locked against other restores.
     locked: Option<Tree>,
-    /// The same, once all is in it.
+    /// The target tree, once everything has been written.
     written: Option<Arc<Tree>>,
     bytes_written: u64,
 }
@@ -167,7 +170,7 @@ impl Files<'_> {
 
     async fn keep_overwritten(&mut self, run: &Run<'_>) -> Result<Option<Kept>, RestoreError> {
         let totals = self.plan.totals;
-        // One that is not there yet is made when everything is kept, here and elsewhere.
+        // A missing target is created only after all targets have saved their existing data.
         if totals.changes_nothing() || !self.to.exists() {
             return Ok(None);
         }
@@ -184,10 +187,7 @@ impl Files<'_> {
         Ok(kept)
     }
 
-    /// Writes what the plan says.
-    ///
-    /// # Errors
-    /// When something cannot be written, or is not any more what was planned for.
+    /// Applies the plan. Fails if a write fails or the target changed after planning.
     pub async fn write(&mut self, run: &Run<'_>) -> Result<(), RestoreError> {
         if self.plan.totals.changes_nothing() {
             return Ok(());
@@ -196,17 +196,15 @@ impl Files<'_> {
             Some(tree) => tree,
             None => self.open().await?,
         };
-        // Where it fails this goes, and takes away what was only begun.
+        // On failure, dropping the tree removes partially written files.
         let tree = Arc::new(tree);
         self.bytes_written = apply::apply(self.point, &self.plan, &tree, &run.progress).await?;
         self.written = Some(tree);
         Ok(())
     }
 
-    /// Reads everything again that the plan did not skip, and compares it with the manifest.
-    ///
-    /// # Errors
-    /// When it cannot be read. What is not equal is in the report.
+    /// Reads back every item that the plan did not skip and compares it with the manifest.
+    /// Mismatches are recorded in the report and are not errors.
     pub async fn read_again(&mut self, run: &Run<'_>) -> Result<Report, RestoreError> {
         let tree = self.written.take();
         let noted = tree.as_ref().map(|tree| (tree.excuses(), tree.read_back()));
@@ -262,7 +260,7 @@ impl Files<'_> {
 const fn difference(observed: Observed, parent_only: bool) -> Option<&'static str> {
     match observed {
         Observed::Same => None,
-        // Its own attributes were not asked for.
+        // The directory is only an ancestor of selected items, so its attributes are not restored.
         Observed::Attributes | Observed::Times | Observed::EmptyTarget if parent_only => None,
         Observed::Absent => Some("missing"),
         Observed::Content => Some("content differs"),

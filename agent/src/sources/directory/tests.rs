@@ -30,7 +30,7 @@ fn paths(entries: &[Entry]) -> Vec<&[u8]> {
     entries.iter().map(|entry| &entry.path[..]).collect()
 }
 
-/// What an entry is when it is read, without its content.
+/// Returns an entry's metadata without reading its content.
 fn end(source: &DirectorySource, entry: &Entry) -> End {
     source.read(entry).unwrap().end().unwrap()
 }
@@ -164,7 +164,7 @@ fn directory_reads_extended_attributes() {
     let path = temp.path().join("f");
     std::fs::write(&path, "x").unwrap();
     if xattr::set(&path, "user.b", b"2").is_err() {
-        // A file system without them has nothing to test.
+        // The file system does not support extended attributes.
         return;
     }
     xattr::set(&path, "user.a", b"\x00\xff").unwrap();

@@ -1,9 +1,9 @@
-//! What can be wrong with files.
+//! Issues specific to directory sources.
 
 use super::finding_kinds as finding;
 use crate::sources::{Details, Trouble};
 
-/// A fifo, socket or device: such things are not backed up.
+/// A FIFO, socket or device, which is not backed up.
 pub(super) const SPECIAL: Trouble = Trouble::new(&Details {
     finding: &finding::SPECIAL_FILE,
     words: ["FIFO, socket or device was skipped", "FIFOs, sockets or devices were skipped"],
@@ -20,7 +20,7 @@ pub(super) const ATTRIBUTES_UNREADABLE: Trouble = Trouble::new(&Details {
     unproved: Some("with unreadable attributes"),
     is_there: false,
 });
-/// A link to something that is in no source.
+/// A symbolic link whose target is outside all sources.
 pub(super) const LINK_OUTSIDE: Trouble = Trouble::new(&Details {
     finding: &finding::LINKS_OUTSIDE,
     words: [

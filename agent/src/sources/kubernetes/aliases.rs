@@ -14,12 +14,13 @@ use super::select::Policy;
 use crate::patterns::Patterns;
 
 impl KindCatalog {
-    /// The path globs that a pattern stands for if it names kinds as `kubectl` does.
+    /// Returns the path globs that a pattern expands to if it names kinds as `kubectl` does.
     #[must_use]
     pub fn aliases(&self, glob: &str) -> Vec<String> {
         let terms = self.split_list(glob);
         if !terms.is_empty() {
-            // With one mistyped kind the whole list matches nothing, so that it is reported.
+            // If one kind is mistyped, the whole list matches nothing, so that the typo is
+            // reported.
             let each: Vec<_> = terms.iter().map(|term| self.aliases(term)).collect();
             return if each.iter().any(Vec::is_empty) { Vec::new() } else { each.concat() };
         }
@@ -44,14 +45,14 @@ impl KindCatalog {
     }
 }
 
-/// A pattern without a trailing `/`, `/*` or `/**`.
+/// Strips a trailing `/`, `/*` or `/**` from a pattern.
 fn word_of(glob: &str) -> &str {
     ["/**", "/*", "/"].iter().find_map(|end| glob.strip_suffix(end)).unwrap_or(glob)
 }
 
-/// Whether a pattern could also be the name of a namespace.
+/// Returns whether a pattern could also be the name of a namespace.
 fn is_ambiguous(glob: &str) -> bool {
-    // Cluster names follow the same rule.
+    // Cluster names follow the same syntax as namespace names.
     check_cluster_name(word_of(glob)).is_ok()
 }
 
@@ -60,11 +61,8 @@ impl Policy {
         [&self.selection.include, &self.selection.exclude, &self.keys, &self.status]
     }
 
-    /// Resolves the kinds that the patterns name. A word that is also the name of an existing namespace, such as
-    /// `ingress`, keeps meaning only that namespace.
-    ///
-    /// # Errors
-    /// When the API server does not answer.
+    /// Resolves the kinds that the patterns name. A word that is also the name of an existing
+    /// namespace, such as `ingress`, refers only to that namespace.
     pub async fn resolve(&self, api: &Api, kinds: &KindCatalog) -> Result<Self, ApiFailure> {
         let mut literal_words = BTreeSet::new();
         let looked_up_namespaces = self.ambiguous_words(kinds);
@@ -82,14 +80,14 @@ impl Policy {
         Ok(Self { literal_words, looked_up_namespaces, ..self.clone() }.with_kinds(kinds))
     }
 
-    /// The patterns that name a kind and could also name a namespace.
+    /// Returns the patterns that name a kind and could also name a namespace.
     fn ambiguous_words(&self, kinds: &KindCatalog) -> BTreeSet<String> {
         let globs = self.patterns().into_iter().flat_map(Patterns::globs);
         let words = globs.filter(|glob| is_ambiguous(glob) && !kinds.aliases(glob).is_empty());
         words.map(|word| word_of(word).to_owned()).collect()
     }
 
-    /// The same policy with the aliases that these kinds give its patterns.
+    /// Returns a copy of the policy whose patterns also match the aliases of these kinds.
     pub(super) fn with_kinds(&self, kinds: &KindCatalog) -> Self {
         let mut policy = self.clone();
         let Self { selection, keys, status, .. } = &mut policy;
@@ -108,7 +106,7 @@ impl Policy {
         policy
     }
 
-    /// Whether both policies resolve their patterns in the same way.
+    /// Returns whether both policies resolve their patterns in the same way.
     pub(super) fn has_same_aliases(&self, other: &Self) -> bool {
         self.patterns()
             .into_iter()
@@ -116,7 +114,7 @@ impl Policy {
             .all(|(a, b)| a.expanded().eq(b.expanded()))
     }
 
-    /// The ambiguous word in `exclude` that excludes this whole kind, if there is one.
+    /// Returns the ambiguous word in `exclude` that excludes this whole kind, if there is one.
     pub(super) fn word_excluding(&self, kind: &KindName) -> Option<&String> {
         let exclude = &self.selection.exclude;
         let (numbers, _) = exclude.find(kind.to_string().as_bytes());

@@ -1,5 +1,5 @@
-//! Asking an API server: connection, retries, and errors in words. Bodies are never logged: they
-//! may hold secrets.
+//! Kubernetes API client: connection setup, retries and error classification. Bodies are never
+//! logged, because they may contain secrets.
 
 use std::io::IsTerminal;
 use std::path::PathBuf;
@@ -17,77 +17,72 @@ use serde_json::Value;
 use super::kubeconfig::{self, Found};
 use super::{proxy, transport, words};
 
-/// One connection is given up after this; lists of thousands of objects take seconds.
+/// Timeout for one request. Listing thousands of objects takes seconds.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 const ANSWER_TIMEOUT: Duration = Duration::from_secs(10);
-/// A server that restarts, or one that throttles, is waited for about half a minute.
+/// Backoff settings that wait about 30 seconds for a restarting or throttling server.
 const DELAY_MIN: Duration = Duration::from_millis(100);
 const DELAY_MAX: Duration = Duration::from_secs(5);
 const TRIES_MAX: usize = 10;
 const SOON_TRIES_MAX: usize = 4;
-/// Whoever wants to be left alone for longer is asked again all the same.
+/// Upper limit on a server's `Retry-After` delay.
 const AFTER_MAX: Duration = Duration::from_secs(60);
 
-/// How a cluster is reached.
+/// Settings for connecting to a cluster.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Connection {
-    /// A kubeconfig, or several as `KUBECONFIG` lists them; none: the account of the pod that this runs in.
+    /// One kubeconfig, or a list in `KUBECONFIG` format. If `None`, the pod's ServiceAccount is
+    /// used.
     pub kubeconfig: Option<PathBuf>,
-    /// A context of it; none: its current one.
+    /// The kubeconfig context. Defaults to the current context.
     pub context: Option<String>,
 }
 
-/// Why the API server did not do what it was asked to.
+/// A failed Kubernetes API request.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ApiFailure {
-    /// The kubeconfig, or the pod's account, cannot be used.
+    /// The kubeconfig or the pod's ServiceAccount is unusable.
     #[error("cannot use {what}: {problem}")]
     Config {
-        /// Which.
+        /// The kubeconfig or ServiceAccount concerned.
         what: String,
-        /// What is wrong.
         problem: String,
     },
-    /// The server does not answer.
     #[error("cannot reach the API server: {0}")]
     OutOfReach(String),
-    /// The credentials are not accepted.
     #[error("the API server rejected the credentials ({0}): renew the token or certificate")]
     Unauthenticated(String),
-    /// The account lacks a right.
+    /// An RBAC permission is missing.
     #[error(
         "no permission to {verb} {resource}: grant it; `strongroom agent rbac` prints the \
          required RBAC rules"
     )]
     Forbidden {
-        /// The verb.
+        /// The RBAC verb.
         verb: &'static str,
-        /// The resource with its group, and the namespace if the right is needed there only.
+        /// The resource with its group, and the namespace if the permission is needed only there.
         resource: String,
     },
-    /// It is not there.
     #[error("not found")]
     NotFound,
-    /// It was changed by somebody else meanwhile, or another manager holds a field.
+    /// The object was modified concurrently, or another field manager owns a field.
     #[error("{0}")]
     Conflict(String),
-    /// A list's token or a watch's version is too old.
+    /// A list's continue token or a watch's resource version has expired.
     #[error("the resource version is too old")]
     Gone,
-    /// The object is refused as it is.
+    /// The server rejected the request as invalid.
     #[error("{0}")]
     Invalid(String),
-    /// The server could not do it.
     #[error("the API server returned an error: {0}")]
     Failed(String),
-    /// The answer is not what the API promises.
     #[error("invalid response from the API server: {0}")]
     Answer(String),
 }
 
 impl ApiFailure {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub const fn code(&self) -> Code {
         match self {
@@ -102,7 +97,7 @@ impl ApiFailure {
         }
     }
 
-    /// What to do, where it says nothing of that itself: no coordinator has to do with it.
+    /// Returns a suggested fix if the message has none. The fix never involves a coordinator.
     #[must_use]
     pub const fn remedy(&self) -> Option<&'static str> {
         match self.code() {
@@ -114,76 +109,75 @@ impl ApiFailure {
         }
     }
 
-    /// Whether nothing can be asked, whatever it is.
+    /// Returns whether the failure affects every request to this server.
     pub(crate) const fn is_of_server(&self) -> bool {
         matches!(self, Self::OutOfReach(_) | Self::Unauthenticated(_) | Self::Config { .. })
     }
 
-    /// Whether a server could not do what it was asked for.
+    /// Returns whether this is a server-side error.
     pub(crate) const fn is_failed(&self) -> bool {
         matches!(self, Self::Failed(_))
     }
 
-    /// Whether objects could not be brought into the version that was asked for.
+    /// Returns whether a conversion webhook failed to convert objects to the requested version.
     pub(crate) fn is_conversion(&self) -> bool {
         matches!(self, Self::Invalid(words) if words.contains("conversion webhook"))
     }
 
-    /// Whether asking again may help.
+    /// Returns whether a retry may succeed.
     const fn may_pass(&self) -> bool {
         matches!(self, Self::OutOfReach(_) | Self::Failed(_))
     }
 }
 
-/// Of the server, or of one behind it that serves a kind.
+/// Timeout message for the API server or an aggregated API server behind it.
 const SLOW: &str = "timed out after 60 s";
-/// The words of the API server's library for merging: a list has the same key twice, as its schema does not
-/// want it and the server takes it all the same; or the schema does not have a field, which is dropped
-/// otherwise.
+/// Server-side apply errors for objects that the server otherwise accepts: a list has a duplicate
+/// key, or a field is not in the schema and would normally be dropped.
 const OF_APPLY: [&str; 2] = ["duplicate entries for key", "field not declared in schema"];
 
 fn is_of_apply(words: &str) -> bool {
     OF_APPLY.iter().any(|of_apply| words.contains(of_apply))
 }
 
-/// What is asked, for the words of a refusal.
+/// The verb and resource of a request, for permission errors.
 #[derive(Debug, Clone)]
 pub(crate) struct Asked {
     pub(crate) verb: &'static str,
     pub(crate) resource: String,
 }
 
-/// An API server.
+/// A client for one Kubernetes API server.
 #[derive(Clone)]
 pub struct Api {
     client: ::kube::Client,
     /// The cluster's name in the kubeconfig.
     name: String,
-    /// The kubeconfig context that leads to it.
+    /// The kubeconfig context in use.
     context: Option<String>,
-    /// Its address there.
+    /// The API server's address.
     server: http::Uri,
-    /// How often it is asked again.
+    /// Maximum number of retries.
     tries_max: usize,
 }
 
 struct Failure {
     failure: ApiFailure,
-    /// What a throttling server asked for.
+    /// The `Retry-After` delay from a throttling server.
     after: Option<Duration>,
 }
 
 impl Api {
-    /// Reads the kubeconfig that is given, the pod's account, or the kubeconfig at home, whichever there is first. Asks
-    /// the server nothing.
+    /// Creates a client from the first available of the given kubeconfig, the pod's ServiceAccount
+    /// and the kubeconfig in the home directory. Sends no request.
     ///
     /// # Errors
-    /// [`ApiFailure::Config`].
+    /// Returns [`ApiFailure::Config`] if the configuration is unusable.
     pub async fn connect(connection: &Connection) -> Result<Self, ApiFailure> {
         Self::connect_as(connection, true).await
     }
 
-    /// The same for an agent, which has no home.
+    /// Creates a client for an agent, which does not use the home directory's kubeconfig.
     pub(crate) async fn connect_agent(connection: &Connection) -> Result<Self, ApiFailure> {
         Self::connect_as(connection, false).await
     }
@@ -195,7 +189,8 @@ impl Api {
         let (config, name, proxy, what) = match kubeconfig::find(connection, by_hand, variable)? {
             Found::Files(files) => {
                 let (mut file, what) = kubeconfig::read(&files)?;
-                // An agent restores by itself, too, with what people do by hand.
+                // Also check for a terminal, because an agent's automatic restores use the same
+                // code as manual ones.
                 let is_asked = by_hand && std::io::stdin().is_terminal();
                 let context = connection.context.as_deref();
                 let settled = kubeconfig::settle(&mut file, context, is_asked);
@@ -223,28 +218,28 @@ impl Api {
         Ok(Self { client, name, context: context_name, server, tries_max: TRIES_MAX })
     }
 
-    /// The API server's address.
+    /// Returns the API server's address.
     pub(crate) fn server(&self) -> &http::Uri {
         &self.server
     }
 
-    /// The cluster's name in the kubeconfig; `in-cluster` without one.
+    /// Returns the cluster's name in the kubeconfig, or `in-cluster` without one.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
-    /// The kubeconfig context in use; `None` for a pod's ServiceAccount.
+    /// Returns the kubeconfig context in use, or `None` for a pod's ServiceAccount.
     pub(crate) fn context(&self) -> Option<&str> {
         self.context.as_deref()
     }
 
-    /// The library's client, for discovery.
+    /// Returns the underlying `kube` client, for discovery.
     pub(crate) const fn client(&self) -> &::kube::Client {
         &self.client
     }
 
-    /// Asks, again while that may help, and reads the answer.
+    /// Sends a request, retries transient failures and deserializes the response.
     pub(crate) async fn ask<T: DeserializeOwned>(
         &self,
         asked: &Asked,
@@ -254,7 +249,7 @@ impl Api {
         serde_json::from_slice(&bytes).map_err(|error| answer(&error))
     }
 
-    /// The same, the answer as it came, in the memory of `room`.
+    /// Sends a request with retries and returns the raw body, reusing `room` as the buffer.
     pub(crate) async fn ask_bytes(
         &self,
         asked: &Asked,
@@ -286,7 +281,8 @@ impl Api {
         let mut slow = 0;
         once.retry(delays)
             .when(|error| {
-                // Whatever does not answer once more in a minute will not in ten.
+                // Give up after the second timeout, because further attempts are unlikely to
+                // succeed.
                 slow += usize::from(matches!(&error.failure, ApiFailure::Failed(w) if w == SLOW));
                 error.failure.may_pass() && slow < 2
             })
@@ -298,32 +294,35 @@ impl Api {
             .map_err(|error| error.failure)
     }
 
-    /// Whether it answers now. For one of which nobody has heard for long: others do not wait for it.
+    /// Checks quickly whether the server responds, so that a long-silent cluster does not delay
+    /// other sources.
     pub(crate) async fn answers(&self) -> Result<(), ApiFailure> {
         match self.soon(async |api| api.cluster_uid().await).await {
             Err(failure) if failure.is_of_server() || failure.is_failed() => Err(failure),
-            // Whatever it says, it is there.
+            // Any other response shows that the server is reachable.
             _ => Ok(()),
         }
     }
 
-    /// Whether a failure is the cluster's own, and not of a kind whose server stands behind it.
+    /// Returns whether the API server itself is down, as opposed to an aggregated API server behind
+    /// it.
     pub(crate) async fn is_away(&self, failure: &ApiFailure) -> bool {
         failure.is_of_server() || failure.is_failed() && self.answers().await.is_err()
     }
 
-    /// Asks, and waits for no answer that takes long.
+    /// Runs a request with a short timeout and few retries.
     pub(crate) async fn soon<T>(
         &self,
         ask: impl AsyncFnOnce(&Self) -> Result<T, ApiFailure>,
     ) -> Result<T, ApiFailure> {
-        // Who is throttled once, or asks while another member of the server's store takes over, asks again.
+        // Allow a few retries for brief throttling or an etcd leader change.
         let soon = Self { tries_max: SOON_TRIES_MAX, ..self.clone() };
         let answer = tokio::time::timeout(ANSWER_TIMEOUT, ask(&soon)).await;
         answer.map_err(|_| ApiFailure::OutOfReach("timed out after 10 s".to_owned()))?
     }
 
-    /// One object of a namespace, if it is there. `version` is as in `apiVersion`.
+    /// Gets one namespaced object, or `None` if it does not exist. `version` has the `apiVersion`
+    /// format.
     pub(crate) async fn object<T: DeserializeOwned>(
         &self,
         version: &str,
@@ -340,10 +339,7 @@ impl Api {
         }
     }
 
-    /// The cluster's identity: the UID of its `kube-system` namespace.
-    ///
-    /// # Errors
-    /// When it cannot be read.
+    /// Returns the cluster's identity, which is the UID of its `kube-system` namespace.
     pub async fn cluster_uid(&self) -> Result<String, ApiFailure> {
         let asked = Asked { verb: "get", resource: "namespaces (kube-system)".to_owned() };
         let get = || Request::new("/api/v1/namespaces").get("kube-system", &GetParams::default());
@@ -362,11 +358,11 @@ fn cluster_name(file: &Kubeconfig, context: Option<&str>) -> String {
 }
 
 fn answer(error: &serde_json::Error) -> ApiFailure {
-    // Its place only: its words may quote what was read.
+    // Report only the position, because the message may quote the response.
     ApiFailure::Answer(format!("line {}, column {}", error.line(), error.column()))
 }
 
-/// A failure of the library, in our words.
+/// Converts a `kube` error.
 pub(crate) fn failure_of(error: ::kube::Error, asked: &Asked) -> ApiFailure {
     failure(error, asked).failure
 }
@@ -388,17 +384,17 @@ fn failure(error: ::kube::Error, asked: &Asked) -> Failure {
     }
 }
 
-/// A server's refusal in our words.
+/// Classifies an error status from the API server.
 pub(crate) fn refusal(status: &Status, asked: &Asked) -> ApiFailure {
     let message = status.message.clone();
     match status.code {
         401 => ApiFailure::Unauthenticated(message),
-        // Webhooks refuse with 403, too, and say why in words of their own; a missing right is told by
-        // `User "x" cannot list resource "secrets"`.
+        // Admission webhooks also deny with 403, using their own messages. RBAC denials have the
+        // form `User "x" cannot list resource "secrets"`.
         403 if message.contains("\" cannot ")
             && [" resource \"", " path \""].iter().any(|words| message.contains(words)) =>
         {
-            // An apply needs the right to create, too, where nothing is there.
+            // Applying an object that does not exist also needs the `create` verb.
             let verb = if message.contains("\" cannot create ") { "create" } else { asked.verb };
             ApiFailure::Forbidden { verb, resource: asked.resource.clone() }
         }
@@ -406,7 +402,7 @@ pub(crate) fn refusal(status: &Status, asked: &Asked) -> ApiFailure {
         409 => ApiFailure::Conflict(message),
         410 => ApiFailure::Gone,
         400 | 403 | 405 | 406 | 413 | 415 | 422 => ApiFailure::Invalid(message),
-        // A webhook that cannot be called, or etcd's limit of a request, does not pass by waiting.
+        // An unreachable webhook or etcd's request size limit is not transient.
         500 if ["webhook", "too large"].iter().any(|words| message.contains(words))
             || is_of_apply(&message) =>
         {
@@ -416,7 +412,7 @@ pub(crate) fn refusal(status: &Status, asked: &Asked) -> ApiFailure {
     }
 }
 
-/// An error with its causes.
+/// Formats an error with its chain of causes.
 pub(crate) fn chain(error: &dyn std::error::Error) -> String {
     let mut text = error.to_string();
     let mut source = error.source();

@@ -13,17 +13,15 @@ use crate::opened::{OpenedPoint, PointError};
 use crate::point_store::PointInfo;
 use crate::progress::NoProgress;
 
-/// The name of a CRD item: `PLURAL.GROUP`.
+/// Returns the name of a CRD item, in the form `PLURAL.GROUP`.
 fn crd_name(item: &Item) -> Option<&str> {
     let name = item.key.path.strip_prefix(b"apiextensions.k8s.io/CustomResourceDefinition/")?;
     std::str::from_utf8(name).ok().filter(|_| item.kind == ItemKind::Object)
 }
 
 impl KindCatalog {
-    /// Adds the kinds of a backup.
-    ///
-    /// # Errors
-    /// When CRDs must be read and the coordinators do not answer. Damaged CRDs are skipped.
+    /// Adds the kinds of a backup. Fails if CRDs must be read and the coordinators are unreachable.
+    /// Damaged CRDs are skipped.
     pub async fn add_backup(&mut self, point: &OpenedPoint) -> Result<(), PointError> {
         let manifest = point.manifest();
         for metadata in manifest.metadata.values() {
@@ -46,9 +44,6 @@ impl KindCatalog {
     }
 
     /// Adds the kinds that only older backups have, for example because their CRD was deleted.
-    ///
-    /// # Errors
-    /// When the coordinators do not answer.
     pub async fn add_history(
         &mut self,
         reader: &Reader<'_>,

@@ -1,9 +1,12 @@
-//! Pages of Secrets and ConfigMaps in the API server's own binary form, which costs it, and who reads it,
-//! about half of what JSON does; most of a cluster's bytes are in these two kinds. Whatever is not known
-//! here is an error, never passed over: the list is then read as JSON, and nothing is lost. Pure.
+//! Decodes Secret and ConfigMap lists from the API server's protobuf encoding.
 //!
-//! Fields by `generated.proto` of `k8s.io/api/core/v1`, `k8s.io/apimachinery/pkg/apis/meta/v1` and
-//! `…/pkg/runtime`, whose numbers stay; JSON as the types' tags there have it.
+//! Protobuf costs the server and the client about half as much as JSON, and these two kinds hold
+//! most of a cluster's bytes. An unknown field is always an error, so that the caller falls back to
+//! JSON and no data is lost.
+//!
+//! The field numbers, which are stable, come from `generated.proto` in `k8s.io/api/core/v1`,
+//! `k8s.io/apimachinery/pkg/apis/meta/v1` and `k8s.io/apimachinery/pkg/runtime`. The JSON output
+//! follows the struct tags of those types.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
@@ -13,18 +16,18 @@ use serde_json::{Map, Value, json};
 use super::managers;
 use super::name::KindName;
 
-/// What is asked for with this form.
+/// The `Accept` header that requests protobuf.
 pub(super) const ACCEPT: &str = "application/vnd.kubernetes.protobuf, application/json";
-/// What an answer in this form begins with.
+/// The prefix of a protobuf response.
 const MAGIC: &[u8] = b"k8s\0";
 
-/// Something that this program does not know, or that is no message at all.
+/// The message is malformed or has an unknown field.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Unknown;
 
 type Result<T> = std::result::Result<T, Unknown>;
 
-/// Kinds that are read in this form.
+/// The kinds that are read as protobuf.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Schema {
     ConfigMap,
@@ -66,7 +69,7 @@ impl<'a> Field<'a> {
     }
 }
 
-/// The fields of a message, with their numbers.
+/// An iterator over the numbered fields of a message.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Iterator for Fields<'a> {
@@ -93,7 +96,7 @@ impl<'a> Fields<'a> {
     }
 }
 
-/// A page: what follows it, and its objects, which are not read yet.
+/// One page of a list, with its continue token and undecoded objects.
 #[derive(Debug, Default)]
 pub(super) struct Page<'a> {
     pub(super) next: String,
@@ -101,20 +104,20 @@ pub(super) struct Page<'a> {
     pub(super) objects: Vec<&'a [u8]>,
 }
 
-/// Whether an answer is in this form; a server may answer in JSON all the same.
+/// Returns whether a response is protobuf. A server may respond with JSON instead.
 pub(super) fn is_binary(answer: &[u8]) -> bool {
     answer.starts_with(MAGIC)
 }
 
-/// What is in the envelope of every answer.
+/// Extracts the payload from the response envelope.
 fn content(answer: &[u8]) -> Result<&[u8]> {
     let mut content = Err(Unknown);
     for field in Fields(answer.strip_prefix(MAGIC).ok_or(Unknown)?) {
         match field? {
-            // The type's name.
+            // The type metadata.
             (1, Field::Bytes(_)) => {}
             (2, Field::Bytes(bytes)) => content = Ok(bytes),
-            // How the content is encoded: not at all.
+            // The content encoding and content type must be empty.
             (3 | 4, Field::Bytes(b"")) => {}
             _ => return Err(Unknown),
         }
@@ -122,7 +125,7 @@ fn content(answer: &[u8]) -> Result<&[u8]> {
     content
 }
 
-/// Reads what a page says of itself.
+/// Decodes a page's list metadata and splits out its objects.
 pub(super) fn page(answer: &[u8]) -> Result<Page<'_>> {
     let mut page = Page::default();
     for field in Fields(content(answer)?) {
@@ -132,7 +135,7 @@ pub(super) fn page(answer: &[u8]) -> Result<Page<'_>> {
                     match field? {
                         (2, version) => version.text()?.clone_into(&mut page.version),
                         (3, next) => next.text()?.clone_into(&mut page.next),
-                        // Its address, and how many are left.
+                        // `selfLink` and `remainingItemCount`.
                         (1 | 4, _) => {}
                         _ => return Err(Unknown),
                     }
@@ -145,7 +148,7 @@ pub(super) fn page(answer: &[u8]) -> Result<Page<'_>> {
     Ok(page)
 }
 
-/// A refusal's words, its reason, and for how many seconds it wants to be left alone.
+/// Decodes an error status into its message, reason and retry delay in seconds.
 pub(super) fn refusal(answer: &[u8]) -> Result<(String, String, u32)> {
     let (mut message, mut reason, mut after) = Default::default();
     for field in Fields(content(answer)?) {
@@ -165,7 +168,8 @@ pub(super) fn refusal(answer: &[u8]) -> Result<(String, String, u32)> {
     Ok((message, reason, after))
 }
 
-/// An object as JSON has it, without most of what the server sets: its uid, versions and times.
+/// Decodes an object to JSON, omitting most server-set fields such as the UID, versions and
+/// timestamps.
 pub(super) fn object(schema: Schema, message: &[u8]) -> Result<Value> {
     let mut object = Map::new();
     let (mut data, mut binary) = (Map::new(), Map::new());
@@ -201,15 +205,15 @@ fn metadata(message: &[u8]) -> Result<Value> {
             (9, field) => {
                 metadata.insert("deletionTimestamp".to_owned(), time(field.bytes()?)?);
             }
-            // selfLink, uid, resourceVersion, generation, creationTimestamp, deletionGracePeriodSeconds: no normal form
-            // has them.
+            // Normalization drops `selfLink`, `uid`, `resourceVersion`, `generation`,
+            // `creationTimestamp` and `deletionGracePeriodSeconds`.
             (4..=10, _) => {}
             (17, field) => managers.push(field.bytes()?),
             (11, field) => entry(&mut labels, field, text)?,
             (12, field) => entry(&mut annotations, field, text)?,
             (13, field) => owners.push(owner(field.bytes()?)?),
             (14, field) => finalizers.push(field.text()?.into()),
-            // clusterName, always empty, up to Kubernetes 1.24.
+            // `clusterName`, which is always empty and exists up to Kubernetes 1.24.
             (15, Field::Bytes(b"")) => {}
             _ => return Err(Unknown),
         }
@@ -231,7 +235,7 @@ fn metadata(message: &[u8]) -> Result<Value> {
     Ok(metadata.into())
 }
 
-/// A time, to the second as JSON has it.
+/// Decodes a timestamp with one-second precision, as in JSON.
 fn time(message: &[u8]) -> Result<Value> {
     let mut seconds = 0;
     for field in Fields(message) {
@@ -245,7 +249,7 @@ fn time(message: &[u8]) -> Result<Value> {
     Ok(time.to_string().into())
 }
 
-/// Who owns which fields, but since when.
+/// Decodes a `managedFields` entry, without its time.
 fn manager(message: &[u8]) -> Result<Value> {
     let mut manager = Map::new();
     for field in Fields(message) {
@@ -286,7 +290,7 @@ fn owner(message: &[u8]) -> Result<Value> {
     Ok(owner)
 }
 
-/// JSON leaves an empty text out.
+/// Inserts a string unless it is empty, as the JSON encoding does.
 fn put(object: &mut Map<String, Value>, name: &str, field: Field<'_>) -> Result<()> {
     let text = field.text()?;
     if !text.is_empty() {
@@ -295,14 +299,14 @@ fn put(object: &mut Map<String, Value>, name: &str, field: Field<'_>) -> Result<
     Ok(())
 }
 
-/// And an empty map.
+/// Inserts a map unless it is empty, as the JSON encoding does.
 fn put_map(object: &mut Map<String, Value>, name: &str, map: Map<String, Value>) {
     if !map.is_empty() {
         object.insert(name.to_owned(), map.into());
     }
 }
 
-/// An entry of a map: a message of its own.
+/// Decodes a map entry, which is a nested message.
 fn entry(
     map: &mut Map<String, Value>,
     entry: Field<'_>,
@@ -316,7 +320,7 @@ fn entry(
             _ => return Err(Unknown),
         }
     }
-    // Without a value: `null` in JSON, which the normal form keeps.
+    // A missing value is `null` in JSON, which normalization preserves, so fall back to JSON.
     map.insert(key.to_owned(), read(value.ok_or(Unknown)?)?);
     Ok(())
 }
@@ -342,7 +346,7 @@ mod tests {
         [field(1, key.as_bytes()), field(2, value)].concat()
     }
 
-    /// `managedFields`, whose number takes two bytes.
+    /// A `managedFields` field, whose tag takes two bytes.
     const MANAGED: [u8; 4] = [0x8a, 0x01, 1, b'x'];
 
     #[test]

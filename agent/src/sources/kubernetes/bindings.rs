@@ -1,5 +1,5 @@
-//! AppBindings: how applications of a cluster say where they are and which Secret opens them. Found
-//! here, they are offered as sources.
+//! Discovers AppBinding resources, which give an application's address and credentials Secret, and
+//! suggests source configurations for them.
 
 use serde::Serialize;
 use serde_json::Value;
@@ -10,36 +10,31 @@ use super::list::{Listed, Lister, Which};
 use super::name::KindName;
 use crate::sources::vault;
 
-/// An application that a cluster offers.
+/// An application described by an AppBinding.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 pub struct AppBinding {
-    /// Namespace.
     pub namespace: String,
-    /// Name.
     pub name: String,
-    /// What it says of its type, for example `kubevault.com/vault`.
+    /// The declared type, for example `kubevault.com/vault`.
     #[serde(rename = "type")]
     pub kind: String,
-    /// What it says of its version.
+    /// The declared version.
     pub version: String,
-    /// The object that it is of: `group/kind/namespace/name`.
+    /// The referenced application, as `group/kind/namespace/name`.
     pub app: String,
-    /// Where it answers.
+    /// The application's address.
     pub address: String,
-    /// The Secret that opens it.
+    /// The name of the credentials Secret.
     pub secret: String,
-    /// Which kind of source would take it: `vault`, `consul`, or nothing this program knows.
+    /// The matching source kind, `vault` or `consul`, if any.
     pub source: Option<&'static str>,
-    /// The table for `agent.toml` that backs it up, where one does.
+    /// The `agent.toml` table that backs up the application, if it can be backed up.
     pub config: Option<String>,
-    /// Why none does, of a kind that this program knows.
+    /// The reason why an application of a supported kind cannot be backed up.
     pub obstacle: Option<String>,
 }
 
-/// All AppBindings of a cluster; none where it does not know them.
-///
-/// # Errors
-/// When they cannot be read.
+/// Lists all AppBindings in a cluster. The list is empty if the CRD is not installed.
 pub async fn app_bindings(api: &Api) -> Result<Vec<AppBinding>, ApiFailure> {
     let kinds = Kinds::discover(api).await?;
     let name = KindName::new("appcatalog.appscode.com", "AppBinding");
@@ -83,7 +78,7 @@ fn describe(object: &Value) -> AppBinding {
         Some(kind) if kind == vault::KIND.name => format!("app_binding = \"{namespace}/{name}\"\n"),
         _ => format!("address = {address:?}\n# token_file = \"consul.token\"\n"),
     };
-    // As sources may be called.
+    // Convert to a valid source name.
     let label: String = format!("{namespace}-{name}").replace('.', "-").chars().take(63).collect();
     let table = |kind| {
         format!("[[sources]]\nkind = {kind:?}\nname = {:?}\n{own}", label.trim_end_matches('-'))

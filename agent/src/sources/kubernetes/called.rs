@@ -1,19 +1,20 @@
-//! What people call a kind of objects, or one of them: as `kubectl` takes it, by its kind, plural or
-//! short name, with its group or without. Pure.
+//! Matches user-supplied names against kinds and objects as `kubectl` does: by kind, plural or
+//! short name, with or without the group.
 
 use super::catalog::KindCatalog;
 use super::name::ObjectName;
 use crate::patterns::Patterns;
 use crate::sources::Name;
 
-/// Whether a text names this kind, or as `TYPE/NAME` this object: `secret/db`, `deployment.apps/web`.
+/// Returns whether the text names the object's kind, or the object as `TYPE/NAME`: `secret/db`,
+/// `deployment.apps/web`.
 pub(crate) fn is_called_by(object: &ObjectName, text: &str, kinds: &KindCatalog) -> bool {
     let one = text.rsplit_once('/').filter(|(_, name)| *name == object.name);
     let is_kind = |text: &str| kinds.is_called(&object.kind, text);
     is_kind(text) || one.is_some_and(|(kind, _)| is_kind(kind))
 }
 
-/// Whether the object at a path has this name, in any of the ways in which people write one.
+/// Returns whether the name, in any supported spelling, refers to the object at `path`.
 pub(super) fn has_name(path: &[u8], Name { text, pattern, namespaces, kinds }: Name<'_>) -> bool {
     let Some(name) = ObjectName::parse(path) else { return false };
     let namespace = match &name.namespace {
@@ -43,7 +44,7 @@ pub(super) fn has_name(path: &[u8], Name { text, pattern, namespaces, kinds }: N
     is_called_so || pattern.matches(&name.path())
 }
 
-/// Whether a part of a name is what was written, which may be a pattern.
+/// Returns whether `part` equals `text` or matches it as a glob.
 fn is_part(text: &str, part: &str) -> bool {
     let is_match = || {
         let pattern = Patterns::new(&[format!("/{text}")]);
@@ -52,8 +53,8 @@ fn is_part(text: &str, part: &str) -> bool {
     text == part || text.contains(['*', '?', '[']) && is_match()
 }
 
-/// Whether a text stands for kinds of all sorts: `kubectl` means those that run something and are reached by it, and
-/// none that holds a configuration, a password or data.
+/// Returns whether the text is the catch-all category `all` or `*`. In `kubectl`, `all` covers
+/// workloads and Services, but no configuration, secrets or data.
 #[must_use]
 pub fn is_category(text: &str) -> bool {
     ["all", "*"].iter().any(|category| text.eq_ignore_ascii_case(category))

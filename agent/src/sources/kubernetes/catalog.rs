@@ -1,4 +1,4 @@
-//! API discovery data: the names by which `kubectl` accepts each kind. Every backup stores it. Pure.
+//! API discovery data: the names by which `kubectl` accepts each kind. Every backup stores it.
 
 use std::collections::BTreeMap;
 
@@ -7,7 +7,7 @@ use serde_json::Value;
 
 use super::name::{KindName, ObjectName};
 
-/// The short names that Kubernetes gives its own kinds.
+/// The short names of built-in kinds.
 const SHORT: [(&str, &str, &[&str]); 30] = [
     ("", "ConfigMap", &["cm"]),
     ("", "Endpoints", &["ep"]),
@@ -61,7 +61,7 @@ pub(super) struct ApiResource {
 pub struct KindCatalog(BTreeMap<KindName, ApiResource>);
 
 impl KindCatalog {
-    /// Reads a source's metadata. Missing or unknown data gives an empty catalog.
+    /// Decodes a source's metadata. Missing or unknown data gives an empty catalog.
     pub(super) fn decode(metadata: &[u8]) -> Self {
         let mut catalog = Self::default();
         let resources: Vec<ApiResource> = serde_json::from_slice(metadata).unwrap_or_default();
@@ -120,7 +120,7 @@ impl KindCatalog {
         });
     }
 
-    /// Whether it has no kinds, as for a backup without Kubernetes sources.
+    /// Returns whether the catalog is empty, as for a backup without Kubernetes sources.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
@@ -130,19 +130,20 @@ impl KindCatalog {
         self.0.iter()
     }
 
-    /// Whether a text is exactly the name of an API group.
+    /// Returns whether the text is exactly the name of an API group.
     pub(super) fn has_group(&self, text: &str) -> bool {
         ["core", "apps", "autoscaling", "batch", "extensions", "policy"].contains(&text)
             || self.0.keys().any(|kind| kind.group == text)
     }
 
-    /// Whether a text names any kind in the catalog.
+    /// Returns whether the text names any kind in the catalog.
     pub(super) fn knows(&self, text: &str) -> bool {
         self.0.keys().any(|kind| self.is_called(kind, text))
     }
 
-    /// Whether a text names this kind, in any case: `Secret`, `secrets`, `deploy`, `apps/Deployment`,
-    /// `apps/v1/Deployment`, `deployments.apps`, `deployments.v1.apps`, `ingress.networking`, or a category.
+    /// Returns whether the text names this kind, ignoring case: `Secret`, `secrets`, `deploy`,
+    /// `apps/Deployment`, `apps/v1/Deployment`, `deployments.apps`, `deployments.v1.apps`,
+    /// `ingress.networking`, or a category.
     pub(crate) fn is_called(&self, kind: &KindName, text: &str) -> bool {
         let text = text.to_ascii_lowercase();
         let (group, name) = match text.rsplit_once('/') {
@@ -184,7 +185,7 @@ impl KindCatalog {
         name != "all" && self.0.get(kind).is_some_and(is_listed) && !is_taken()
     }
 
-    /// Whether a lowercase word is the kind, its singular or its plural.
+    /// Returns whether a lowercase word is the kind, its singular or its plural.
     fn has_full_name(&self, kind: &KindName, name: &str) -> bool {
         let is_kind = |text: &str| text.eq_ignore_ascii_case(&kind.kind);
         let is_discovered =
@@ -211,7 +212,8 @@ impl KindCatalog {
 /// The only group in [`SHORT`] that is installed as CRDs, and so may be absent.
 const GATEWAY_API: &str = "gateway.networking.k8s.io";
 
-/// A group without the version that `kubectl` may have before it, and manifests behind it.
+/// Strips the version from a group written as `VERSION.GROUP` (`kubectl`) or `GROUP/VERSION`
+/// (manifests).
 fn without_version(group: &str, separator: char) -> &str {
     let is_version = |part: &str| {
         let number = part.strip_prefix('v');

@@ -1,4 +1,4 @@
-//! Listing a whole cluster: every kind that the policy takes, some of them at once.
+//! Lists all objects in a cluster that the policy selects, several kinds at a time.
 
 use std::collections::BTreeSet;
 use std::sync::{Arc, Mutex, PoisonError};
@@ -23,25 +23,25 @@ use super::troubles::{self, API_UNAVAILABLE, KIND_VANISHED};
 use super::{CLUSTER_ITEM, Policy, normal, versions};
 use crate::sources::{Entry, Place, Trouble};
 
-/// Kinds that are listed at once: most have few objects, and an answer takes its time.
+/// Number of kinds listed concurrently. Most kinds have few objects, so latency dominates.
 const KINDS_AT_ONCE: usize = 4;
 
-/// One listing of a cluster.
+/// Performs one listing of a cluster.
 pub(super) struct Collector<'a> {
     /// The source's name.
     pub(super) source: &'a str,
     pub(super) api: &'a Api,
     pub(super) policy: Arc<Policy>,
-    /// Kinds that there were when it was listed last.
+    /// The kinds that existed in the previous listing.
     pub(super) known: &'a [KindName],
-    /// The discovery data of the previous backup, for kinds that the server does not name right now.
+    /// The discovery data of the previous backup, for kinds that discovery currently omits.
     pub(super) previous_catalog: &'a KindCatalog,
     pub(super) held: Arc<Mutex<Held>>,
 }
 
 impl Collector<'_> {
-    /// Everything that the policy takes, and what could not be listed; what is in it is held for who
-    /// reads it soon after.
+    /// Lists all selected objects and records the kinds that could not be listed. Object content is
+    /// cached for the read that follows.
     pub(super) async fn collect(&mut self) -> Result<Inventory, ApiFailure> {
         let mut found = Inventory::default();
         let (uid, mut kinds) = tokio::try_join!(self.api.cluster_uid(), Kinds::discover(self.api))?;
@@ -127,8 +127,8 @@ impl Collector<'_> {
         Ok(())
     }
 
-    /// Kinds that the listed definitions promise, or that there were before, and that the server did not name when
-    /// it was asked: one that has just started does not know yet all that others serve behind it.
+    /// Lists the kinds that discovery omitted although a CRD defines them or they existed before.
+    /// An API server that has just started may not know all of its extension APIs yet.
     async fn collect_promised(&self, found: &mut Inventory) -> Result<(), ApiFailure> {
         let unserved = || {
             self.with_held(|held| {
@@ -165,7 +165,7 @@ impl Collector<'_> {
             }
             let Some(pause) = looks.next() else {
                 let promised = self.with_held(|held| held.definitions.clone());
-                // The others were deleted.
+                // Kinds without a CRD were deleted.
                 for kind in missing.iter().filter(|kind| promised.promise(kind)) {
                     self.note(found, Trouble::UNREADABLE, &kind.to_string(), NOT_SERVED);
                 }
@@ -185,7 +185,7 @@ impl Collector<'_> {
     }
 }
 
-/// Lists one kind; where its conversion fails, in a version that needs none.
+/// Lists one kind. If its conversion webhook fails, retries in a version that needs no conversion.
 async fn collect_versions(
     api: &Api,
     policy: &Policy,
@@ -207,7 +207,7 @@ async fn collect_versions(
     Err(failure)
 }
 
-/// Lists one kind, and holds what is in it for who reads it soon after.
+/// Lists one kind and caches its objects for the read that follows.
 async fn collect_kind(
     api: &Api,
     policy: &Policy,

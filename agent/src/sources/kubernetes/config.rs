@@ -1,4 +1,4 @@
-//! A cluster as a source in `agent.toml`.
+//! Configuration of the Kubernetes source in `agent.toml`.
 
 use std::any::Any;
 use std::path::PathBuf;
@@ -23,7 +23,7 @@ use crate::sources::{
     Table, Watch, configs_of,
 };
 
-/// A Kubernetes cluster.
+/// The registry entry for Kubernetes sources.
 pub(crate) const KIND: Kind = Kind {
     name: "kubernetes",
     read,
@@ -36,18 +36,17 @@ pub(crate) const KIND: Kind = Kind {
     findings: finding_kinds::ALL,
 };
 
-/// A Kubernetes cluster as a source.
+/// Settings of a Kubernetes source.
 #[derive(Debug, Clone)]
 pub struct KubernetesConfig {
-    /// How it is reached.
     pub connection: Connection,
-    /// What is taken of it.
+    /// Selects the objects to back up.
     pub policy: Policy,
     /// Whether every change is backed up within seconds.
     pub on_change: bool,
-    /// Deployments and StatefulSets that are watched over.
+    /// Deployments and StatefulSets to monitor.
     pub controllers: Vec<Controller>,
-    /// How many `exclude` patterns come from the file. The agent adds the rest.
+    /// Number of `exclude` patterns that come from the file. The agent adds the rest.
     pub(super) configured_excludes: usize,
 }
 
@@ -85,8 +84,8 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     let kubeconfig = keys.kubeconfig.map(|path| table.base.join(path));
     let connection = Connection { kubeconfig, context: keys.context };
     let configured_excludes = keys.exclude.len();
-    // The KEK goes into key bundles by itself. As an object it would come back with a restore, and take the place of a
-    // newer one.
+    // The cluster key is stored in key bundles automatically. If its Secret were backed up as an
+    // object, a restore could overwrite a newer key.
     if let Some(secret) = table.store_secret.filter(|secret| secret.connection == connection) {
         keys.exclude.push(format!("core/Secret/{}/{}", secret.namespace, secret.name));
     }
@@ -118,7 +117,7 @@ impl Settings for KubernetesConfig {
         let Self {
             connection: Connection { kubeconfig, context },
             policy,
-            // When it is looked at, and what is watched over: a point holds the same.
+            // These settings control timing and monitoring, and do not affect a backup's content.
             on_change: _,
             controllers: _,
             configured_excludes: _,
@@ -174,21 +173,21 @@ impl Settings for KubernetesConfig {
     }
 }
 
-/// The cluster of a source of another kind: the one that it names, or that of the agent's only Kubernetes source, or
-/// the one that the agent runs in.
+/// Returns the cluster connection for a source of another kind: the one it names, else that of the
+/// agent's only Kubernetes source, else the cluster in which the agent runs.
 pub(crate) fn connection_of(named: Option<&Connection>, sources: &[SourceConfig]) -> Connection {
     let mut clusters = configs_of::<KubernetesConfig>(sources);
     let only = clusters.next().filter(|_| clusters.next().is_none());
     named.or(only.map(|(_, cluster)| &cluster.connection)).cloned().unwrap_or_default()
 }
 
-/// A cluster whose watches are heard.
+/// The change watcher of a Kubernetes source.
 struct Following {
     config: KubernetesConfig,
     mirror: Arc<Mirror>,
 }
 
-/// What is known of a followed cluster.
+/// Returns the mirror of a watched cluster, if the watcher belongs to a Kubernetes source.
 pub(super) fn mirror_of(follower: &dyn Follower) -> Option<Arc<Mirror>> {
     let following: Option<&Following> = (follower as &dyn Any).downcast_ref();
     following.map(|following| following.mirror.clone())

@@ -1,7 +1,9 @@
-//! Controllers that a policy names: Deployments and StatefulSets whose objects a cluster cannot do
-//! without. Whether one runs, whether it came back without its objects, and how well it would
-//! survive is decided here by pure rules; `follow`, `lease` and `restoring` talk to the API server,
-//! `recall` to the fleet.
+//! Monitors the controllers named in the configuration: Deployments and StatefulSets whose objects
+//! are critical to a cluster.
+//!
+//! Rules without I/O decide whether a controller is running, whether it restarted without its
+//! objects, and how resilient it is. Separate submodules talk to the API server and the
+//! coordinators.
 
 pub(crate) mod config;
 mod follow;
@@ -21,38 +23,40 @@ mod workload;
 use super::name::ObjectName;
 use crate::patterns::Patterns;
 
-/// When the agent restores a controller's objects by itself.
+/// When the agent restores a controller's objects automatically.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, serde::Deserialize)]
 #[serde(rename_all = "snake_case")]
 pub enum AutoRestore {
-    /// Never: a finding says what to do.
+    /// Never. A finding describes the manual steps.
     #[default]
     Never,
-    /// When it came back and its objects are gone.
+    /// When the controller is running again and its objects are missing.
     OnEmpty,
 }
 
-/// A controller and what belongs to it.
+/// A monitored controller and its objects.
 #[derive(Debug, Clone)]
 pub struct Controller {
-    /// Its label in findings, which coordinators read: no object's name.
+    /// The label used in findings. Coordinators can read it, so it is not an object name.
     pub name: String,
     /// The Deployment or StatefulSet.
     pub workload: ObjectName,
-    /// Objects without which it is not what it was.
+    /// The objects that make up the controller's state.
     pub objects: Patterns,
-    /// Those of them that a fresh installation makes by itself, as its vendor documents.
+    /// The subset of `objects` that a fresh installation creates, according to the vendor's
+    /// documentation.
     pub defaults: Patterns,
-    /// The ConfigMap that it is set up from.
+    /// The ConfigMap that initializes the controller.
     pub init_config: Option<ObjectName>,
-    /// The Secret that opens its data.
+    /// The Secret that decrypts the controller's data.
     pub key_secret: Option<ObjectName>,
-    /// Whether its objects are restored without a person.
+    /// Whether the objects are restored automatically.
     pub auto_restore: AutoRestore,
 }
 
 impl Controller {
-    /// Whether an object is one that only people, or a backup, can bring back.
+    /// Returns whether the object belongs to the controller and would not be recreated by a fresh
+    /// installation.
     pub(crate) fn owns(&self, path: &[u8]) -> bool {
         self.objects.matches(path) && !self.defaults.matches(path)
     }

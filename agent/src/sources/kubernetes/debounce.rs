@@ -1,27 +1,28 @@
-//! When changes that were seen become a backup: soon after the last of them, and not long after the
-//! first, so that one change is exposed for seconds and a storm makes a handful of points. Pure.
+//! Debounces changes into backups. A backup starts shortly after the last change, and a bounded
+//! time after the first, so one change is unprotected for only seconds and a burst creates few
+//! backups.
 
-/// Changes follow each other: what belongs together gets into one point.
+/// Quiet period that groups related changes into one backup.
 const QUIET_MILLIS: u64 = 500;
-/// A storm does not put off for ever what came first.
+/// Maximum delay after the first change, so that a burst cannot postpone the backup indefinitely.
 const AT_MOST_MILLIS: u64 = 4000;
 
-/// Changes that no backup has taken yet, by a clock that never jumps.
+/// Changes that are not backed up yet, with monotonic times.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Pending {
-    /// When the first was seen, in milliseconds.
+    /// Time of the first change, in milliseconds.
     pub(crate) first: u64,
-    /// When the last was seen.
+    /// Time of the last change, in milliseconds.
     pub(crate) last: u64,
 }
 
 impl Pending {
-    /// One more change.
+    /// Records another change.
     pub(crate) fn seen(before: Option<Self>, now: u64) -> Self {
         Self { first: before.map_or(now, |pending| pending.first), last: now }
     }
 
-    /// How many milliseconds are left until they are backed up; 0: now.
+    /// Returns the milliseconds until the backup is due, or 0 if it is due now.
     pub(crate) fn wait(self, now: u64) -> u64 {
         let due = (self.last + QUIET_MILLIS).min(self.first + AT_MOST_MILLIS);
         due.saturating_sub(now)

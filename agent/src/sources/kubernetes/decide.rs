@@ -1,5 +1,4 @@
-//! What a restore does with one object, and how an object is changed on its way into a cluster.
-//! Pure.
+//! Rules that decide the restore action for an object and adapt the object to the target cluster.
 
 use std::collections::BTreeMap;
 
@@ -10,20 +9,17 @@ use super::catalog::KindCatalog;
 use super::name::{KindName, ObjectName};
 use crate::restore::{Action, Policy};
 
-/// What is at an object's place now.
+/// The state of the live object compared with the backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Found {
-    /// Nothing.
     Absent,
-    /// The same.
     Same,
-    /// Something else.
     Different,
-    /// It is being deleted, and something keeps it from ending.
+    /// The object is terminating, and something is blocking its deletion.
     Ending,
 }
 
-/// What to do with one object, and why in words.
+/// Returns the action for an object, with a human-readable reason.
 pub(crate) const fn decide(found: Found, policy: Policy) -> (Action, &'static str) {
     match (found, policy) {
         (Found::Absent, _) => (Action::Create, "does not exist"),
@@ -40,7 +36,7 @@ pub(crate) const fn decide(found: Found, policy: Policy) -> (Action, &'static st
     }
 }
 
-/// Finalizers that the cluster's own programs answer.
+/// Finalizers that Kubernetes' built-in controllers handle.
 const ANSWERED: [&str; 4] = [
     "batch.kubernetes.io/job-tracking",
     "foregroundDeletion",
@@ -48,10 +44,12 @@ const ANSWERED: [&str; 4] = [
     "service.kubernetes.io/load-balancer-cleanup",
 ];
 
-/// Whether an object may be deleted to be made anew: not what holds others.
+/// Returns whether an object may be deleted and recreated. Objects that contain other objects or
+/// data may not.
 pub(crate) fn may_recreate(kind: &KindName, there: &Value) -> bool {
     let mut finalizers = there["metadata"]["finalizers"].as_array().into_iter().flatten();
-    // Others are asked to clean up behind it, which may be a database elsewhere, or never answer.
+    // A third-party finalizer may delete external resources, such as a database, or may never
+    // complete.
     let is_for_others = |finalizer: &Value| !ANSWERED.iter().any(|answered| finalizer == answered);
     !finalizers.any(is_for_others)
         && !kind.is("", "Namespace")
@@ -60,12 +58,13 @@ pub(crate) fn may_recreate(kind: &KindName, there: &Value) -> bool {
         && !kind.is("", "PersistentVolumeClaim")
 }
 
-/// Whether a name is one of a pod.
+/// Returns whether the name refers to a Pod.
 pub(crate) fn is_pod(name: &ObjectName) -> bool {
     name.kind.is("", "Pod") && name.namespace.is_some()
 }
 
-/// What objects of a kind make, and make again when they are made anew; with what else they own it is not so.
+/// Returns the kind that this kind's controller creates, and creates again after the owner is
+/// recreated. Other owned objects are not recreated.
 pub(crate) fn makes(kind: &KindName) -> Option<KindName> {
     match (kind.group.as_str(), kind.kind.as_str()) {
         ("apps", "Deployment") => Some(KindName::new("apps", "ReplicaSet")),
@@ -77,7 +76,7 @@ pub(crate) fn makes(kind: &KindName) -> Option<KindName> {
     }
 }
 
-/// Whether a kind is none of Kubernetes' own, but one that a definition or another server brings.
+/// Returns whether a kind comes from a CRD or an aggregated API server.
 pub(crate) fn is_defined(kind: &KindName) -> bool {
     const OWN: [&str; 17] = [
         "admissionregistration.k8s.io",
@@ -101,8 +100,8 @@ pub(crate) fn is_defined(kind: &KindName) -> bool {
     kind.group.contains('.') && !OWN.contains(&kind.group.as_str())
 }
 
-/// Whether an object says how the cluster is run that it is in, and how machines join it: in another one it
-/// would be wrong. What kubeadm, EKS and k3s keep there.
+/// Returns whether an object describes its own cluster's configuration or node bootstrap, and would
+/// be wrong in another cluster. Covers kubeadm, EKS and k3s.
 pub(crate) fn is_of_one_cluster(name: &ObjectName) -> bool {
     let ObjectName { kind, namespace, name } = name;
     let is_secret = kind.is("", "Secret");
@@ -118,7 +117,8 @@ pub(crate) fn is_of_one_cluster(name: &ObjectName) -> bool {
     }
 }
 
-/// Whether an object is of one of these kinds, or one of these itself, and in one of these namespaces; none: of any.
+/// Returns whether an object matches one of `kinds`, as a kind or as `TYPE/NAME`, and is in one of
+/// `namespaces`. An empty list matches everything.
 pub(crate) fn is_of(
     name: &ObjectName,
     kinds: &[String],
@@ -136,7 +136,7 @@ pub(crate) fn is_of(
         && (namespaces.is_empty() || namespaces.iter().any(is_in))
 }
 
-/// The name in the target.
+/// Applies the namespace mapping to a name.
 pub(crate) fn mapped(name: &ObjectName, map: &BTreeMap<String, String>) -> ObjectName {
     let mut name = name.clone();
     if name.kind.is("", "Namespace")
@@ -150,9 +150,9 @@ pub(crate) fn mapped(name: &ObjectName, map: &BTreeMap<String, String>) -> Objec
     name
 }
 
-/// Gives references to owners the UIDs that these have in the target, and drops those whose owner
-/// is not there: the cluster would take the object for an orphan and delete it. Returns the names
-/// of the dropped.
+/// Sets the UIDs of owner references to those in the target cluster. References to missing owners
+/// are dropped, because the garbage collector would otherwise delete the object. Returns the names
+/// of the dropped owners.
 pub(crate) fn resolve_owners(
     object: &mut Value,
     uid_of: impl Fn(&Value) -> Option<String>,
@@ -183,7 +183,7 @@ pub(crate) fn resolve_owners(
     dropped
 }
 
-/// Where two normal forms differ, as paths of fields; at most `max`.
+/// Returns the paths of up to `max` fields in which two normalized objects differ.
 pub(crate) fn differing(left: &Value, right: &Value, max: usize) -> Vec<String> {
     let mut found = Vec::new();
     walk(left, right, &mut String::new(), &mut found, max);

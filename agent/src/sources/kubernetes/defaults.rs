@@ -1,9 +1,9 @@
-//! What the server adds to objects by the defaults that the definition of their kind has: to those too that are older
-//! than a default, whenever it is asked for them. Pure.
+//! Applies CRD schema defaults as the API server does. The server adds them on every read, even to
+//! objects created before the default existed.
 
 use serde_json::Value;
 
-/// The schema of a version, if it has any default.
+/// Returns the schema of a CRD version if it contains any default.
 pub(crate) fn schema(definition: &Value, version: &str) -> Option<Value> {
     let mut versions = definition["spec"]["versions"].as_array()?.iter();
     let schema = &versions.find(|known| known["name"] == version)?["schema"]["openAPIV3Schema"];
@@ -21,7 +21,7 @@ fn has_any(schema: &Value) -> bool {
             .any(|part| schema.get(*part).is_some_and(has_any))
 }
 
-/// Adds the defaults of what an object does not say, as the API server does. A default may have defaults in it.
+/// Adds defaults for the fields that an object omits. Defaults are applied recursively.
 pub(crate) fn fill(schema: &Value, value: &mut Value) {
     match value {
         Value::Object(fields) => {
@@ -57,9 +57,9 @@ fn fill_one(schema: &Value, value: &mut Value) {
     fill(schema, value);
 }
 
-/// Whether an object says all that another one says, and more only beside its metadata.
+/// Returns whether `there` has the same metadata as `wanted` and contains all of its other fields.
 pub(crate) fn is_only_more(there: &Value, wanted: &Value) -> bool {
-    // Who owns it is compared by itself.
+    // Owner references are compared separately.
     let metadata = |object: &Value| {
         let mut metadata = object["metadata"].clone();
         metadata.as_object_mut().map(|metadata| metadata.remove("ownerReferences"));
@@ -83,7 +83,7 @@ fn says(there: &Value, wanted: &Value) -> bool {
     }
 }
 
-/// Whether a value is `null` where that is none.
+/// Returns whether a value is `null` in a field that is not nullable.
 fn is_none(schema: &Value, value: &Value) -> bool {
     value.is_null() && schema["nullable"] != true
 }
@@ -137,7 +137,7 @@ mod tests {
         ] {
             assert_eq!(is_only_more(&there, &wanted), expected, "{wanted}");
         }
-        // Where nothing is said of a part, nothing is added in it.
+        // Defaults are not applied inside a missing parent.
         let mut bare = json!({"metadata": {}});
         fill(&schema, &mut bare);
         assert_eq!(bare, json!({"metadata": {}}));

@@ -1,6 +1,7 @@
-//! What a cluster's definitions of kinds promise. A server that has just started, or just took a
-//! definition, may not name all of them among what it serves; whoever believed it would take kinds
-//! that it will serve in a moment for kinds that have no objects.
+//! Tracks the kinds that a cluster's CRDs define.
+//!
+//! An API server that has just started, or has just accepted a CRD, may omit those kinds from
+//! discovery. Trusting discovery alone would treat them as having no objects.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -11,25 +12,25 @@ use serde_json::Value;
 use super::kinds::Kinds;
 use super::name::KindName;
 
-/// Why a kind is not read that a definition promises.
+/// The reason reported for a kind that has a CRD but is not served.
 pub(crate) const NOT_SERVED: &str = "its CRD is established, but the API server does not serve it";
 
-/// What definitions say of kinds.
+/// The kinds that current and deleted CRDs define.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Definitions {
-    /// Kinds that established ones promise, by the definition's name.
+    /// Kinds of established CRDs, by CRD name.
     promised: BTreeMap<String, KindName>,
-    /// Kinds whose definitions were there and are gone.
+    /// Kinds whose CRDs have been deleted.
     withdrawn: BTreeSet<KindName>,
 }
 
 impl Definitions {
-    /// Whether a kind's objects are definitions.
+    /// Returns whether the kind is `CustomResourceDefinition`.
     pub(crate) fn are(kind: &KindName) -> bool {
         kind.is("apiextensions.k8s.io", "CustomResourceDefinition")
     }
 
-    /// A definition as the server gave it.
+    /// Records a CRD as returned by the server.
     pub(crate) fn put(&mut self, definition: &Value) {
         let Some(name) = definition["metadata"]["name"].as_str() else { return };
         match promised(definition) {
@@ -41,7 +42,7 @@ impl Definitions {
         }
     }
 
-    /// A definition that is gone.
+    /// Records the deletion of a CRD.
     pub(crate) fn remove(&mut self, definition: &Value) {
         self.withdraw(definition["metadata"]["name"].as_str().unwrap_or_default());
     }
@@ -50,7 +51,7 @@ impl Definitions {
         self.withdrawn.extend(self.promised.remove(name));
     }
 
-    /// What is said now, after what was said before.
+    /// Merges in an earlier state, marking kinds that are no longer defined as deleted.
     pub(crate) fn after(mut self, before: Self) -> Self {
         let Self { promised, withdrawn } = before;
         self.withdrawn.extend(promised.into_values().chain(withdrawn));
@@ -58,28 +59,28 @@ impl Definitions {
         self
     }
 
-    /// What is promised and not among what the server names.
+    /// Returns the defined kinds that are missing from discovery.
     pub(crate) fn unserved<'a>(&'a self, kinds: &'a Kinds) -> impl Iterator<Item = &'a KindName> {
         self.promised.values().filter(|kind| is_missing(kinds, kind))
     }
 
-    /// Whether a kind is promised.
+    /// Returns whether an established CRD defines the kind.
     pub(crate) fn promise(&self, kind: &KindName) -> bool {
         self.promised.values().any(|promised| promised == kind)
     }
 
-    /// Whether it is known why a kind is not served any more.
+    /// Returns whether the kind's CRD is known to have been deleted.
     pub(crate) fn withdrew(&self, kind: &KindName) -> bool {
         self.withdrawn.contains(kind)
     }
 }
 
-/// Whether a server does not name a kind, though all that serve its group answer.
+/// Returns whether discovery omits a kind although its API group is available.
 pub(crate) fn is_missing(kinds: &Kinds, kind: &KindName) -> bool {
     kinds.get(kind).is_none() && !kinds.is_silent(&kind.group)
 }
 
-/// How long to wait, look after look, for a server to serve what is promised: some eight seconds.
+/// Returns the backoff for waiting until a defined kind is served, about eight seconds in total.
 pub(crate) fn looks() -> ExponentialBackoff {
     ExponentialBuilder::default()
         .with_min_delay(Duration::from_millis(250))
@@ -87,8 +88,8 @@ pub(crate) fn looks() -> ExponentialBackoff {
         .build()
 }
 
-/// The kind that a definition promises, if it is established. Where no version is served, its objects are in the
-/// store all the same, and nobody deleted them.
+/// Returns the kind that a CRD defines, if it is established. Its objects remain in etcd even if no
+/// version is served.
 fn promised(definition: &Value) -> Option<KindName> {
     let mut conditions = definition["status"]["conditions"].as_array()?.iter();
     conditions.find(|found| found["type"] == "Established" && found["status"] == "True")?;
@@ -124,7 +125,7 @@ mod tests {
         definitions.put(&definition("True", true));
         assert_eq!(unserved(&definitions), ["example.com/Boat"]);
         let boat = KindName::new("example.com", "Boat");
-        // Switched off: its objects are where they were.
+        // The version is no longer served, but its objects still exist.
         definitions.put(&definition("True", false));
         assert_eq!(unserved(&definitions), ["example.com/Boat"]);
         assert!(!definitions.withdrew(&boat));

@@ -1,5 +1,5 @@
-//! Asking a server what it serves: in two answers, or group by group where it is older than
-//! Kubernetes 1.26.
+//! Kubernetes API discovery. Uses aggregated discovery (two requests), or one request per group
+//! version on servers older than 1.26.
 
 use std::collections::HashSet;
 
@@ -11,10 +11,10 @@ use serde_json::Value;
 
 use super::api::{Api, ApiFailure, Asked};
 
-/// How a server marks what it could not ask the server behind it for.
+/// The freshness value of a group version whose aggregated API server is unavailable.
 pub(super) const STALE: &str = "Stale";
 
-/// Every group that a server serves.
+/// Returns all API groups that the server serves.
 pub(super) async fn groups(api: &Api) -> Result<Vec<APIGroupDiscovery>, ApiFailure> {
     let mut groups = Vec::new();
     for root in ["/api", "/apis"] {
@@ -41,7 +41,7 @@ async fn ask(api: &Api, path: &str) -> Result<Value, ApiFailure> {
     api.ask(&asked, get).await
 }
 
-/// From a server that names its groups only: each version is asked for.
+/// Performs legacy discovery, which requests each group version separately.
 async fn older(api: &Api, root: &str, list: &Value) -> Result<Vec<APIGroupDiscovery>, ApiFailure> {
     let mut groups = Vec::new();
     for (name, numbers) in named(list) {
@@ -53,7 +53,7 @@ async fn older(api: &Api, root: &str, list: &Value) -> Result<Vec<APIGroupDiscov
             };
             let (resources, freshness) = match ask(api, &path).await {
                 Ok(found) => (resources(&found), None),
-                // Another server serves it, and does not answer.
+                // The aggregated API server for this version is unavailable.
                 Err(ApiFailure::Failed(_) | ApiFailure::NotFound) => {
                     (Vec::new(), Some(STALE.to_owned()))
                 }
@@ -68,7 +68,7 @@ async fn older(api: &Api, root: &str, list: &Value) -> Result<Vec<APIGroupDiscov
     Ok(groups)
 }
 
-/// Groups and their versions, the preferred one first.
+/// Returns the groups with their versions, preferred version first.
 fn named(list: &Value) -> Vec<(String, Vec<String>)> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let all = |value: &Value| value.as_array().cloned().unwrap_or_default();
@@ -92,7 +92,7 @@ fn resources(list: &Value) -> Vec<APIResourceDiscovery> {
     let resource = |found: &Value| {
         let text = |field: &str| found[field].as_str().map(str::to_owned);
         let texts = |field: &str| serde_json::from_value(found[field].clone()).unwrap_or_default();
-        // Those with a slash are parts of others.
+        // Names with a slash are subresources.
         let name = text("name").filter(|name| !name.contains('/'))?;
         let has_status = names.contains(format!("{name}/status").as_str());
         let status = APISubresourceDiscovery {

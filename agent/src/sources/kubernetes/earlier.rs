@@ -1,6 +1,8 @@
-//! Objects of a definition that moved on to another version are stored as they were until somebody writes them again.
-//! Read in the new version they lack what only the old one has, where nothing converts them; so they are read in the
-//! version that has all of them.
+//! Reads custom resources that are still stored in an earlier CRD version.
+//!
+//! Objects keep their stored version until they are next written. Without a conversion webhook,
+//! reading them in the new version prunes fields that only the old one has, so they are read in the
+//! version that has all of their fields.
 
 use std::borrow::Cow;
 use std::collections::HashMap;
@@ -15,23 +17,24 @@ use super::name::ObjectName;
 use super::source::name_of;
 use super::{normal, pruned};
 
-/// No schema decides about these.
+/// Top-level fields that no schema governs.
 const OF_ALL: [&str; 3] = ["apiVersion", "kind", "metadata"];
-/// The same, of kinds whose controllers say the status anew.
+/// The same fields plus `status`, for kinds whose controllers recompute it.
 const WITH_STATUS: [&str; 4] = ["apiVersion", "kind", "metadata", "status"];
 
-/// A version that objects may still be stored in, with fields that the new one drops.
+/// An earlier version in which objects may still be stored, with fields that the current version
+/// prunes.
 #[derive(Debug, Clone)]
 pub(crate) struct Earlier {
     kind: Kind,
     schema: Value,
-    /// That of the version that is stored now.
+    /// The schema of the current storage version.
     now: Value,
 }
 
 impl Earlier {
-    /// Those of a definition, among the versions that are served: what only others have nobody can read. Nearly always
-    /// none. A webhook that converts is to lose nothing.
+    /// Returns such versions of a CRD, which is rare. Only served versions can be read. A
+    /// conversion webhook is assumed to be lossless.
     pub(super) fn of(definition: &Value, versions: &[Kind]) -> Vec<Self> {
         let (spec, stored) = (&definition["spec"], &definition["status"]["storedVersions"]);
         let all = || spec["versions"].as_array().into_iter().flatten();
@@ -59,7 +62,8 @@ impl Earlier {
         if self.kind.has_status { &WITH_STATUS } else { &OF_ALL }
     }
 
-    /// Whether an object that was read in this version is stored in it, and would lose something in the new one.
+    /// Returns whether an object read in this version has fields that the current version would
+    /// prune.
     fn has_more(&self, object: &Value) -> bool {
         pruned::drops(object, &self.schema, &self.now, self.ignored())
     }
@@ -69,7 +73,7 @@ fn version_of(object: &Value) -> &str {
     object["metadata"]["resourceVersion"].as_str().unwrap_or_default()
 }
 
-/// Objects of a kind that have more in an earlier version, by path.
+/// The objects of a kind that have more fields in an earlier version, by path.
 #[derive(Default)]
 pub(super) struct Fuller(HashMap<Vec<u8>, (Kind, Zeroizing<Vec<u8>>)>);
 
@@ -93,7 +97,8 @@ impl Fuller {
         Ok(Self(found))
     }
 
-    /// An object with all that it has, and in which version. One that was written since is stored as it is now.
+    /// Returns the most complete form of an object, with its version. An object that was written
+    /// since the earlier read is returned as is.
     pub(super) fn instead<'k>(&self, kind: &'k Kind, object: Value) -> (Cow<'k, Kind>, Value) {
         let name = if self.0.is_empty() { None } else { name_of(kind, &object) };
         let fuller = name.and_then(|name| self.0.get(&name.path())).and_then(|(kind, bytes)| {
@@ -107,7 +112,7 @@ impl Fuller {
     }
 }
 
-/// The same of one object that is read alone.
+/// Reads a single object in the version that has all of its fields.
 pub(super) async fn read(
     api: &Api,
     kind: &Kind,

@@ -1,5 +1,5 @@
-//! What was being deleted when a point was made, and waited for finalizers or for its time: people did not want it any
-//! more. A point keeps since when, where the server has it. Pure.
+//! Identifies objects that were being deleted at the time of a backup, while waiting for finalizers
+//! or a grace period. Backups keep their `deletionTimestamp`.
 
 use std::collections::{HashMap, HashSet};
 
@@ -8,32 +8,33 @@ use serde_json::Value;
 use super::name::{KindName, ObjectName};
 
 const SINCE: &str = "deletionTimestamp";
-/// The finalizer by which an owner leaves behind what it owns.
+/// The finalizer that makes a deleted owner leave its dependents in place.
 const LEAVES_OWNED: &str = "orphan";
 
-/// Since when an object is being deleted, as a point keeps it.
+/// Returns the object's `deletionTimestamp`, if it is set.
 pub(crate) fn kept(object: &Value) -> Option<Value> {
     object["metadata"].get(SINCE).filter(|since| since.is_string()).cloned()
 }
 
-/// Puts what [`kept`] said into the object that a point keeps.
+/// Writes the result of [`kept`] into the object that is stored in the backup.
 pub(crate) fn put(object: &mut Value, since: Option<Value>) {
     if let (Some(metadata), Some(since)) = (object["metadata"].as_object_mut(), since) {
         metadata.insert(SINCE.to_owned(), since);
     }
 }
 
-/// An object of a point.
+/// An object in a backup.
 pub(crate) struct Kept<'a> {
     pub(crate) name: &'a ObjectName,
     /// See [`super::order::owners`].
     pub(crate) owners: &'a [ObjectName],
-    /// All of it, where it was being deleted itself.
+    /// The whole object, if it was itself being deleted.
     pub(crate) ending: Option<Value>,
 }
 
-/// Of each object why it would have been gone soon. What is in a namespace goes with it, objects go with the
-/// definition of their kind, and what is owned with the last of its owners. A volume stays as long as its claim.
+/// Returns, for each object, the reason why it was about to be deleted, if any. Objects are deleted
+/// with their namespace, their CRD or their last owner. A PersistentVolume remains as long as its
+/// PVC does.
 pub(crate) fn reasons(objects: &[Kept<'_>]) -> Vec<Option<&'static str>> {
     let mut reasons = vec![None; objects.len()];
     let ending: HashSet<&ObjectName> =
@@ -81,7 +82,8 @@ pub(crate) fn reasons(objects: &[Kept<'_>]) -> Vec<Option<&'static str>> {
     }
 }
 
-/// Whether there are owners, and each is among these. They come in pairs, in a namespace and in none.
+/// Returns whether there is at least one owner and all owners are in `among`. Each owner is listed
+/// twice, as namespaced and as cluster-scoped.
 fn are_all_among(named: &[ObjectName], among: &HashSet<&ObjectName>) -> bool {
     let mut owners: HashMap<(&KindName, &str), bool> = HashMap::new();
     for name in named {
@@ -90,7 +92,7 @@ fn are_all_among(named: &[ObjectName], among: &HashSet<&ObjectName>) -> bool {
     !owners.is_empty() && owners.values().all(|is_among| *is_among)
 }
 
-/// The claim that a volume is for.
+/// Returns the PVC that a PersistentVolume is bound to.
 fn claim(name: &ObjectName, object: &Value) -> Option<ObjectName> {
     let claim = &object["spec"]["claimRef"];
     name.kind.is("", "PersistentVolume").then_some(())?;
@@ -101,7 +103,7 @@ fn claim(name: &ObjectName, object: &Value) -> Option<ObjectName> {
     })
 }
 
-/// The kind that a definition brings.
+/// Returns the kind that a CRD defines.
 pub(crate) fn defined(name: &ObjectName, object: &Value) -> Option<KindName> {
     name.kind.is("apiextensions.k8s.io", "CustomResourceDefinition").then_some(())?;
     let spec = &object["spec"];
@@ -150,7 +152,7 @@ mod tests {
             (definition, boats, true, "it was"),
             ("example.com/Boat/shop/one", json!({}), false, "its CRD"),
             ("core/PersistentVolumeClaim/shop/data", json!({}), false, ""),
-            // Whoever deletes a volume that is in use waits for that to end.
+            // A deleted volume remains while it is in use.
             ("core/PersistentVolume/used", volume("data"), true, ""),
             ("core/PersistentVolume/unused", volume("other"), true, "it was"),
         ];

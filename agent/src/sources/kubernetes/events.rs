@@ -1,4 +1,4 @@
-//! One watch of one kind: from a version to its end.
+//! Runs a single watch request for one kind, from a resource version until the server closes it.
 
 use std::time::Duration;
 
@@ -10,27 +10,27 @@ use super::api::{Api, ApiFailure, failure_of, refusal};
 use super::kinds::Kind;
 use super::list::Which;
 
-/// The server ends a watch after so many seconds; it is begun again where it was. Sooner than its silence counts:
-/// of a kind that nobody writes a server may say nothing in ten minutes, which is how often its store tells it
-/// that nothing happened.
+/// Server-side watch timeout, after which the watch is resumed. It is shorter than the silence
+/// limit, because a watch on an idle kind can go without events for ten minutes, which is etcd's
+/// progress notification interval.
 pub(super) const WATCH_SECONDS: u32 = 110;
-/// A server says at once that a watch begins.
+/// Timeout for starting a watch. A healthy server responds immediately.
 const BEGIN_MAX: Duration = Duration::from_secs(30);
-/// A watch that is silent for longer than it should last leads nowhere.
+/// A watch that is silent for longer than its server-side timeout is considered dead.
 const SILENCE_MAX: Duration = Duration::from_secs(150);
 
-/// What a watch tells.
+/// An update from a watch.
 pub(crate) enum Told {
-    /// It goes on, whatever comes next.
+    /// The watch is alive.
     Something,
-    /// An object is there, new or changed.
+    /// An object was added or modified.
     There(Value),
-    /// It is not there any more, or not chosen any more; as it was last.
+    /// An object was deleted or no longer matches the selector. Contains its last state.
     Gone(Value),
 }
 
-/// One watch, from a version to its end. The version follows what was told, so that the next watch
-/// goes on there.
+/// Watches from `version` until the server closes the stream. `version` is updated with each event,
+/// so that the next watch resumes there.
 pub(crate) async fn watch(
     api: &Api,
     kind: &Kind,
@@ -59,7 +59,7 @@ pub(crate) async fn watch(
         each(Told::Something);
         let next =
             tokio::time::timeout(SILENCE_MAX, events.try_next()).await.map_err(|_| silent())?;
-        // An end, too, comes from the server.
+        // The end of the stream also shows that the server is alive.
         each(Told::Something);
         let next = next.map_err(|error| failure_of(error, &asked))?;
         let (object, is_there) = match next {

@@ -1,4 +1,4 @@
-//! Choosing objects by what Kubernetes knows of them: kind, namespace and labels. Pure.
+//! Selects Kubernetes objects by kind, namespace and labels.
 
 use bundle::{Item, ItemKind};
 use serde_json::Value;
@@ -9,12 +9,13 @@ use super::name::ObjectName;
 use crate::label_selector::LabelSelector;
 use crate::restore::Filter;
 
-/// Objects of some kinds, namespaces and labels. What is no object is not among them.
+/// A filter on kind, namespace and labels. Items that are not Kubernetes objects never match.
 #[derive(Debug, Clone, Default)]
 pub struct ObjectFilter {
-    /// As `Secret`, `apps/Deployment` or `Deployment.apps`; empty: any.
+    /// Kinds such as `Secret`, `apps/Deployment` or `Deployment.apps`. If empty, any kind matches.
     pub kinds: Vec<String>,
-    /// Namespaces whose objects are taken, and which themselves are; empty: all, and what has none.
+    /// Namespaces to select, including the Namespace objects themselves. If empty, all namespaces
+    /// and cluster-scoped objects match.
     pub namespaces: Vec<String>,
     /// The selector that objects must match.
     pub labels: LabelSelector,
@@ -23,7 +24,7 @@ pub struct ObjectFilter {
 }
 
 impl ObjectFilter {
-    /// Whether it takes whatever there is.
+    /// Returns whether no criteria are set.
     #[must_use]
     pub fn is_empty(&self) -> bool {
         self.kinds.is_empty() && self.namespaces.is_empty() && self.labels.is_empty()
@@ -104,13 +105,13 @@ mod tests {
         };
         assert!(unmet(&["ConfigMap", "Secret"], &["shop", "lab"], &["app", "db"]).is_empty());
         assert_eq!(unmet(&[], &[], &["app", "slip"]), ["--include slip"]);
-        // What is there, and not where the other options look.
+        // The item exists, but the other flags exclude it.
         assert_eq!(unmet(&[], &["shop"], &["app", "db"]), ["--include db"]);
         assert_eq!(
             unmet(&["ConfigMap", "Secret"], &["shop", "slip"], &[]),
             ["--kind Secret", "-n slip"]
         );
-        // Who leaves out a name means something that is there, wherever else the other options look.
+        // An exclude pattern is checked against all items, regardless of the other flags.
         assert_eq!(
             told(&[], &["shop"], &[], &["db", "APP", "*.bak"]),
             ["--exclude APP", "--exclude *.bak"]

@@ -1,5 +1,5 @@
-//! What is told of Kubernetes clusters alone, and of the controllers that a policy names. The subject of those is
-//! `SOURCE/CONTROLLER`, as `agent.toml` calls them.
+//! Finding kinds specific to Kubernetes clusters and monitored controllers. A controller finding's
+//! subject is `SOURCE/CONTROLLER`, using the names in `agent.toml`.
 
 proto_types::finding_kinds! {
     /// The agent lacks RBAC permissions to list or watch some kinds. For kinds that it cannot list, backups

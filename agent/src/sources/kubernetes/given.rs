@@ -1,13 +1,13 @@
-//! What a cluster gives an object by itself, once, and keeps: the address of a Service, the volume of a
-//! claim, what a controller noted. Where a point says nothing of it, or it cannot be had again, what is
-//! there is right. Pure.
+//! Handles fields that a cluster assigns to an object, such as a Service's cluster IP, a PVC's
+//! volume and controller annotations. If a backup lacks such a field, or its value cannot be
+//! reassigned, the live value is kept.
 
 use serde_json::{Map, Value};
 
 use super::name::KindName;
 use super::{decide, normal, volume_snapshot};
 
-/// Whether two normal forms are the same object: what the cluster gave is no difference.
+/// Returns whether two normalized objects are equal, ignoring cluster-assigned fields.
 pub(crate) fn is_same(kind: &KindName, there: &[u8], wanted: &[u8]) -> bool {
     if there == wanted {
         return true;
@@ -16,8 +16,8 @@ pub(crate) fn is_same(kind: &KindName, there: &[u8], wanted: &[u8]) -> bool {
     let (Ok(mut there), Ok(mut wanted)) = (read(there), read(wanted)) else { return false };
     fill(kind, &there, &mut wanted);
     leave_out_owners(&there, &mut wanted);
-    // Older servers write some fields as null that newer ones leave out. Programs that bring kinds of their own
-    // may tell nothing from null.
+    // Older servers write `null` for some fields that newer ones omit. For custom kinds, `null` and
+    // absent may differ.
     if !decide::is_defined(kind) {
         drop_nulls(&mut there);
         drop_nulls(&mut wanted);
@@ -25,8 +25,8 @@ pub(crate) fn is_same(kind: &KindName, there: &[u8], wanted: &[u8]) -> bool {
     there == wanted
 }
 
-/// Takes out of an object the owners that the one that is there does not name: who owned it may be gone, and if
-/// not, a restore names it again.
+/// Removes the owner references that the live object lacks. The owner may no longer exist, and if
+/// it does, a restore adds the reference again.
 fn leave_out_owners(there: &Value, wanted: &mut Value) {
     let named = there["metadata"]["ownerReferences"].as_array();
     let Some(metadata) = wanted.get_mut("metadata").and_then(Value::as_object_mut) else { return };
@@ -55,13 +55,13 @@ fn gives(kind: &KindName) -> bool {
         || kind.is("networking.k8s.io", "ServiceCIDR")
 }
 
-/// Whether the cluster puts a role's rules together from those of others.
+/// Returns whether the object is an aggregated ClusterRole, whose rules the cluster computes.
 fn is_made_of_others(kind: &KindName, role: &Value) -> bool {
     kind.is("rbac.authorization.k8s.io", "ClusterRole") && role["aggregationRule"].is_object()
 }
 
-/// What the API servers say, of where they are and which addresses they give, in the Service and the range
-/// `kubernetes` of each cluster.
+/// Returns the fields that the API servers manage in the Service and ServiceCIDR named
+/// `kubernetes`.
 fn fields_of_servers(kind: &KindName, there: &Value) -> &'static [&'static str] {
     let metadata = &there["metadata"];
     match kind.kind.as_str() {
@@ -74,7 +74,7 @@ fn fields_of_servers(kind: &KindName, there: &Value) -> &'static [&'static str] 
     }
 }
 
-/// Takes over into an object what the cluster gave the one that is there.
+/// Copies the cluster-assigned fields of the live object into `wanted`.
 pub(crate) fn fill(kind: &KindName, there: &Value, wanted: &mut Value) {
     if let (Some(status), Some(wanted)) = (there.get("status"), wanted.as_object_mut()) {
         wanted.entry("status").or_insert_with(|| status.clone());
@@ -130,8 +130,8 @@ pub(crate) fn fill(kind: &KindName, there: &Value, wanted: &mut Value) {
     }
 }
 
-/// Who has to be asked before an object goes is known by the one that is there: whoever put his name on it since has
-/// something to clean up, and who took it off is done, and may never answer again.
+/// Keeps the live object's finalizers. A controller that added one since the backup has cleanup to
+/// do, and one that removed its finalizer may never handle it again.
 fn keep_finalizers(there: &Value, wanted: &mut Value) {
     let Some(metadata) = wanted.get_mut("metadata").and_then(Value::as_object_mut) else { return };
     metadata.remove("finalizers");
@@ -148,7 +148,7 @@ fn fill_in(field: &str, there: &Map<String, Value>, wanted: &mut Map<String, Val
     }
 }
 
-/// Takes out of a copy what was given to the object that it is made of.
+/// Removes from a copy the values that were assigned to the original object.
 pub(crate) fn leave_open(kind: &KindName, copy: &mut Value) {
     leave_address_open(kind, copy);
     let Some(spec) = copy.get_mut("spec").and_then(Value::as_object_mut) else { return };
@@ -163,8 +163,8 @@ pub(crate) fn leave_open(kind: &KindName, copy: &mut Value) {
     }
 }
 
-/// Has a cluster keep what is on a volume that is not its own when its claim goes, and snapshots of it. Whether it
-/// would not have.
+/// Sets the reclaim or deletion policy to `Retain`, so that a cluster does not delete the data of a
+/// volume or snapshot that it does not own. Returns whether the policy changed.
 pub(crate) fn keep_data(kind: &KindName, volume: &mut Value) -> bool {
     let field = match kind.kind.as_str() {
         "PersistentVolume" if kind.group.is_empty() => "/spec/persistentVolumeReclaimPolicy",
@@ -180,7 +180,7 @@ pub(crate) fn keep_data(kind: &KindName, volume: &mut Value) -> bool {
     }
 }
 
-/// Takes a Service's address out, unless it has none on purpose. Whether there was one.
+/// Removes a Service's cluster IPs, unless it is headless. Returns whether any were removed.
 pub(crate) fn leave_address_open(kind: &KindName, object: &mut Value) -> bool {
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return false };
     if !kind.is("", "Service") || spec.get("clusterIP") == Some(&"None".into()) {
@@ -190,10 +190,11 @@ pub(crate) fn leave_address_open(kind: &KindName, object: &mut Value) -> bool {
     removed.contains(&true)
 }
 
-/// What the server computes of a pod's class when the pod is made.
+/// Pod fields that the server computes from the PriorityClass at creation.
 const OF_CLASS: [&str; 2] = ["priority", "preemptionPolicy"];
 
-/// Takes out of a pod what its class says, if it names one. Whether there was any.
+/// Removes the fields computed from a Pod's PriorityClass, if it names one. Returns whether any
+/// were removed.
 pub(crate) fn leave_priority_open(kind: &KindName, object: &mut Value) -> bool {
     let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) else { return false };
     if !kind.is("", "Pod") || !spec.contains_key("priorityClassName") {
@@ -203,46 +204,47 @@ pub(crate) fn leave_priority_open(kind: &KindName, object: &mut Value) -> bool {
     removed.contains(&true)
 }
 
-/// Whether a volume is kept for a claim that is gone: no other one gets it, nor one of the same name, until
-/// the UID is taken out of it.
+/// Returns whether a PersistentVolume is still reserved for a deleted PVC. No PVC, even one with
+/// the same name, can bind it until the UID is removed from `claimRef`.
 pub(crate) fn is_released(kind: &KindName, there: &Value) -> bool {
-    // The second: its driver could not reclaim it.
+    // `Failed` means that the driver could not reclaim the volume.
     let is_for_nobody =
         ["Released", "Failed"].iter().any(|phase| there["status"]["phase"] == *phase);
     kind.is("", "PersistentVolume") && is_for_nobody
 }
 
-/// An object that is to replace one, with all that the server and its controllers noted in that: replacing
-/// takes away what is not said, as the UID by which a volume knows its claim.
+/// Builds the body for replacing an object, keeping everything that the server and controllers
+/// added to the live one. A replace removes omitted fields, such as the UID that binds a volume to
+/// its PVC.
 pub(crate) fn replacement(kind: &KindName, there: &Value, wanted: &Value) -> Value {
     let mut whole = wanted.clone();
     let mut normal = there.clone();
-    // Where it is said, it is a field like others, and all of it is replaced.
+    // If the backup has a status, it is an ordinary field and is replaced entirely.
     normal::normalise(kind, &mut normal, wanted.get("status").is_some());
     let claim = &there["spec"]["claimRef"];
     if kind.is("", "PersistentVolume")
         && claim["uid"].is_string()
         && (is_released(kind, there) || !is_same_claim(claim, wanted))
     {
-        // The UID of one claim with the name of another is a volume that was released.
+        // Do not keep the UID: one PVC's UID with another's name would make the volume `Released`.
         normal["spec"]["claimRef"] = claim.clone();
     }
     add_missing(there, &normal, &mut whole);
     fill(kind, there, &mut whole);
-    // The server keeps its own notes of who wrote what.
+    // The server maintains `managedFields` itself.
     if let Some(metadata) = whole.get_mut("metadata").and_then(Value::as_object_mut) {
         metadata.remove("managedFields");
     }
     whole
 }
 
-/// Adds what an object has and its normal form has not.
+/// Adds the fields of the live object that normalization removes.
 fn add_missing(there: &Value, normal: &Value, whole: &mut Value) {
     let (Some(there), Some(whole)) = (there.as_object(), whole.as_object_mut()) else { return };
     for (field, value) in there {
         match (normal.get(field), whole.get_mut(field)) {
             (Some(normal), Some(whole)) => add_missing(value, normal, whole),
-            // All that was said there is gone, but not what was noted beside it.
+            // The backup lacks this map, but the server-added entries in it must be kept.
             (Some(normal), None) if value.is_object() => {
                 let mut noted = Value::Object(Map::new());
                 add_missing(value, normal, &mut noted);
@@ -257,7 +259,8 @@ fn add_missing(there: &Value, normal: &Value, whole: &mut Value) {
     }
 }
 
-/// The claim that a volume is bound to, if the point's volume is not: it would lose its volume.
+/// Returns the PVC that would lose its volume, if the live volume is bound to a different PVC than
+/// in the backup.
 pub(crate) fn robbed_claim(kind: &KindName, there: &Value, wanted: &Value) -> Option<String> {
     let claim = &there["spec"]["claimRef"];
     if !kind.is("", "PersistentVolume") || claim.is_null() || is_same_claim(claim, wanted) {
@@ -297,7 +300,7 @@ mod tests {
                 json!({"ports": [{"port": 80}]}),
                 true,
             ),
-            // A port that people chose is what they wrote.
+            // A node port that a user chose is compared.
             (
                 "Service",
                 json!({"ports": ports(json!(30000))}),
@@ -305,7 +308,7 @@ mod tests {
                 false,
             ),
             ("PersistentVolumeClaim", json!({"volumeName": "a"}), json!({}), true),
-            // Its class was made anew.
+            // The PriorityClass was recreated.
             (
                 "Pod",
                 json!({"priorityClassName": "a", "priority": 2}),
@@ -320,7 +323,7 @@ mod tests {
                 false,
             ),
             ("ConfigMap", json!({"volumeName": "a"}), json!({}), false),
-            // As servers up to 1.33 write it.
+            // Servers up to 1.33 write this `null`.
             (
                 "Pod",
                 json!({"template": {"metadata": {}}}),
@@ -380,7 +383,7 @@ mod tests {
         };
         assert!(!is_same(&wanted));
         assert_eq!(replacement(&kind, &there, &wanted), wanted);
-        // Of which it says nothing, that stays.
+        // If the backup has no status, the live status is kept.
         let silent = json!({"spec": {"lift": 40}});
         assert!(is_same(&silent));
         assert_eq!(replacement(&kind, &there, &silent), there);

@@ -1,4 +1,4 @@
-//! What a cluster has, as a backup is told.
+//! The result of listing a cluster, in the form that a backup consumes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -10,7 +10,7 @@ use super::troubles::KIND_VANISHED;
 use super::{CLUSTER_ITEM, Kinds, Policy};
 use crate::sources::{Attributes, Entry, Listing, Place, Trouble};
 
-/// Objects, and what could not be listed.
+/// The listed objects and the kinds that could not be listed.
 #[derive(Debug, Default)]
 pub(crate) struct Inventory {
     pub(crate) entries: Vec<Entry>,
@@ -19,17 +19,17 @@ pub(crate) struct Inventory {
     pub(super) kinds: Kinds,
     /// The resolved policy that selected the objects.
     pub(super) policy: Arc<Policy>,
-    /// The positions of the `exclude` patterns that matched an object.
+    /// The indexes of the `exclude` patterns that matched an object.
     pub(super) used_excludes: BTreeSet<usize>,
 }
 
 impl Inventory {
-    /// An object; or, by its name, the item that tells which cluster it is.
+    /// Adds an object, or the cluster identity item, which is recognized by its path.
     pub(super) fn add(&mut self, path: Vec<u8>, content: Fingerprint, place: Place) {
         self.entries.push(entry(path, content, place));
     }
 
-    /// Notes why objects of a kind (`group/Kind`), or of a group (`group/*`), could not be listed.
+    /// Records why objects of a kind (`group/Kind`) or a group (`group/*`) could not be listed.
     pub(super) fn note_kind(&mut self, trouble: Trouble, kind: &str, why: &str) {
         if trouble != KIND_VANISHED {
             self.listing.unknown.add(kind.trim_end_matches("/*").as_bytes().to_vec());
@@ -38,7 +38,7 @@ impl Inventory {
     }
 }
 
-/// An object as it is listed.
+/// Creates the listing entry for an object.
 pub(super) fn entry(path: Vec<u8>, content: Fingerprint, place: Place) -> Entry {
     Entry {
         kind: if path == CLUSTER_ITEM { ItemKind::File } else { ItemKind::Object },
@@ -51,7 +51,7 @@ pub(super) fn entry(path: Vec<u8>, content: Fingerprint, place: Place) -> Entry 
     }
 }
 
-/// The namespaces that are there, with how much they hold.
+/// Returns the existing namespaces with their object counts.
 pub(super) fn namespaces(items: &[Item]) -> BTreeMap<&[u8], u64> {
     let objects = items.iter().filter(|item| item.kind == ItemKind::Object);
     let found = objects.clone().filter_map(|item| item.key.path.strip_prefix(b"core/Namespace/"));

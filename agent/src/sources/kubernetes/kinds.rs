@@ -1,4 +1,5 @@
-//! Which kinds a server serves, and where: asked once per backup or restore.
+//! The kinds that an API server serves, and their URLs. They are discovered once per backup or
+//! restore.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -15,27 +16,26 @@ use super::earlier::Earlier;
 use super::name::{KindName, ObjectName};
 use super::select::ANY_KIND;
 
-/// A kind that a server serves.
+/// A kind in one API version that the server serves.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Kind {
-    /// Group and kind.
     pub name: KindName,
-    /// The version that the server prefers.
+    /// The API version, without the group.
     pub version: String,
-    /// As it stands in paths of the API, for example `configmaps`.
+    /// The resource name in API paths, for example `configmaps`.
     pub plural: String,
-    /// Whether its objects live in namespaces.
+    /// Whether the kind is namespaced.
     pub namespaced: bool,
-    /// Whether their status has a door of its own, and is no field like others.
+    /// Whether this version has a `status` subresource.
     pub has_status: bool,
-    /// Whether its versions differ in that: in some of them whoever makes an object says its status.
+    /// Whether only some of the kind's versions have a `status` subresource.
     pub is_mixed: bool,
-    /// What the API server does with them: `list`, `watch`, …
+    /// The supported verbs, such as `list` and `watch`.
     pub verbs: Vec<String>,
 }
 
 impl Kind {
-    /// `apiVersion` of its objects.
+    /// Returns the `apiVersion` of its objects.
     #[must_use]
     pub fn api_version(&self) -> String {
         if self.name.group.is_empty() {
@@ -45,7 +45,7 @@ impl Kind {
         }
     }
 
-    /// The resource with its group, as RBAC has it: `deployments.apps`.
+    /// Returns the resource with its group, as in RBAC: `deployments.apps`.
     #[must_use]
     pub fn resource(&self) -> String {
         if self.name.group.is_empty() {
@@ -55,7 +55,7 @@ impl Kind {
         }
     }
 
-    /// The path of the collection in one namespace, or everywhere.
+    /// Returns the collection's URL path in one namespace, or in all.
     pub(crate) fn url(&self, namespace: Option<&str>) -> String {
         let root = if self.name.group.is_empty() { "/api" } else { "/apis" };
         let version = self.api_version();
@@ -67,7 +67,7 @@ impl Kind {
         }
     }
 
-    /// What is asked, for the words of a refusal.
+    /// Describes a request for use in permission errors.
     pub(crate) fn asked(&self, verb: &'static str, namespace: Option<&str>) -> Asked {
         let resource = match namespace {
             Some(namespace) => format!("{} in namespace {namespace}", self.resource()),
@@ -76,7 +76,7 @@ impl Kind {
         Asked { verb, resource }
     }
 
-    /// One of its objects, as the server has it.
+    /// Gets one object from the server.
     pub(crate) async fn read(&self, api: &Api, name: &ObjectName) -> Result<Value, ApiFailure> {
         let url = self.url(name.namespace.as_deref());
         let asked = self.asked("get", name.namespace.as_deref());
@@ -84,38 +84,37 @@ impl Kind {
         api.ask(&asked, get).await
     }
 
-    /// Whether the server can do this with its objects.
+    /// Returns whether the kind supports the verb.
     #[must_use]
     pub fn can(&self, verb: &str) -> bool {
         self.verbs.iter().any(|known| known == verb)
     }
 
-    /// Whether `status` is a field of its objects like any other: whoever makes one says it, and nobody finds it out
-    /// again. So it is with defined kinds that have no door of its own for it.
+    /// Returns whether `status` is ordinary content that no controller recomputes. This is the case
+    /// for custom kinds without a `status` subresource.
     pub(crate) fn has_status_as_content(&self) -> bool {
         !self.has_status && decide::is_defined(&self.name)
     }
 
-    /// Whether somebody may have said the status of its objects who does not find it out again, whatever this version
-    /// has.
+    /// Returns whether `status` may be ordinary content in this or any other version of the kind.
     pub(crate) fn says_status(&self) -> bool {
         self.has_status_as_content() || self.is_mixed && decide::is_defined(&self.name)
     }
 
-    /// Whether its objects can be read.
+    /// Returns whether the kind supports `list` and `get`.
     #[must_use]
     pub fn is_listable(&self) -> bool {
         self.can("list") && self.can("get")
     }
 
-    /// Whether the server only shows what it knows from elsewhere. One whose definition is being deleted lets
-    /// nobody make its objects either, but delete them.
+    /// Returns whether the kind is a read-only view of data kept elsewhere. A kind whose CRD is
+    /// being deleted also lacks `create`, but still supports `delete`.
     #[must_use]
     pub fn is_view(&self) -> bool {
         !self.can("create") && !self.can("delete")
     }
 
-    /// The name of one of its objects.
+    /// Builds the name of an object of this kind.
     #[must_use]
     pub fn object(&self, namespace: Option<&str>, name: &str) -> ObjectName {
         ObjectName {
@@ -126,11 +125,11 @@ impl Kind {
     }
 }
 
-/// The kinds of a server.
+/// The discovered kinds of an API server.
 #[derive(Debug, Clone, Default)]
 pub struct Kinds {
     kinds: BTreeMap<KindName, Kind>,
-    /// Every version that is served, by group and kind.
+    /// All served versions, by group and kind.
     served: BTreeMap<KindName, Vec<Kind>>,
     unread: BTreeSet<KindName>,
     earlier: BTreeMap<KindName, Arc<Vec<Earlier>>>,
@@ -138,15 +137,12 @@ pub struct Kinds {
 }
 
 impl Kinds {
-    /// Asks a server what it serves.
-    ///
-    /// # Errors
-    /// When it does not answer.
+    /// Runs API discovery.
     pub async fn discover(api: &Api) -> Result<Self, ApiFailure> {
         Ok(Self::of(discovery::groups(api).await?))
     }
 
-    /// Versions come in the order in which the server prefers them.
+    /// Builds the index. Versions are in the server's order of preference.
     fn of(groups: Vec<APIGroupDiscovery>) -> Self {
         let mut kinds = Self::default();
         for group in groups {
@@ -197,13 +193,13 @@ impl Kinds {
         self.kinds.insert(versions[0].name.clone(), versions[0].clone());
     }
 
-    /// The names of the kinds.
+    /// Returns the catalog of kind names.
     #[must_use]
     pub const fn catalog(&self) -> &KindCatalog {
         &self.catalog
     }
 
-    /// From now on a kind is read in this version.
+    /// Sets the version in which a kind is read.
     pub(crate) fn choose(&mut self, kind: Kind) {
         self.kinds.insert(kind.name.clone(), kind);
     }
@@ -212,12 +208,12 @@ impl Kinds {
         self.earlier.insert(name.clone(), earlier);
     }
 
-    /// The versions in which a kind's objects may have more than in the one that they are read in.
+    /// Returns the earlier versions in which the kind's objects may have additional fields.
     pub(crate) fn earlier(&self, name: &KindName) -> Arc<Vec<Earlier>> {
         self.earlier.get(name).cloned().unwrap_or_default()
     }
 
-    /// Takes over what another answer of the server says of a kind.
+    /// Updates one kind from a newer discovery result.
     pub(super) fn adopt(&mut self, newer: &Self, name: &KindName) {
         if newer.is_silent(&name.group) {
             self.unread.insert(KindName::new(&name.group, ANY_KIND));
@@ -229,45 +225,44 @@ impl Kinds {
         }
     }
 
-    /// Groups whose kinds the server does not know now, because another one that serves them does
-    /// not answer; their kind is `*`.
+    /// Returns the groups whose aggregated API server is unavailable, each with the kind `*`.
     pub fn unread(&self) -> impl Iterator<Item = &KindName> {
         self.unread.iter()
     }
 
-    /// The kinds of a group: where the server of one version is silent, others may be served all the same.
+    /// Returns the kinds of a group. Some versions may be served even if another is unavailable.
     pub(crate) fn of_group(&self, group: &str) -> impl Iterator<Item = &KindName> {
         self.kinds.keys().filter(move |kind| kind.group == group)
     }
 
-    /// Whether nobody knows what a group has now.
+    /// Returns whether discovery of the group is unavailable.
     pub(crate) fn is_silent(&self, group: &str) -> bool {
         self.unread.contains(&KindName::new(group, ANY_KIND))
     }
 
-    /// A kind in the version that the server prefers.
+    /// Returns a kind in its preferred version.
     #[must_use]
     pub fn get(&self, name: &KindName) -> Option<&Kind> {
         self.kinds.get(name)
     }
 
-    /// A kind in each version that is served, in the server's order.
+    /// Returns all served versions of a kind, in the server's order.
     pub(crate) fn versions(&self, name: &KindName) -> impl Iterator<Item = &Kind> {
         self.served.get(name).into_iter().flatten()
     }
 
-    /// Whether a kind is served as it was.
+    /// Returns whether the kind is still served unchanged.
     pub(crate) fn still_serves(&self, kind: &Kind) -> bool {
         self.in_version(&kind.name, &kind.api_version()) == Some(kind)
     }
 
-    /// A kind in one version.
+    /// Returns a kind in a specific version.
     #[must_use]
     pub fn in_version(&self, name: &KindName, api_version: &str) -> Option<&Kind> {
         self.served.get(name)?.iter().find(|kind| kind.api_version() == api_version)
     }
 
-    /// All kinds whose objects can be read, each in the version that the server prefers, by name.
+    /// Returns all listable kinds in their preferred versions, sorted by name.
     pub fn listable(&self) -> impl Iterator<Item = &Kind> {
         self.kinds.values().filter(|kind| kind.is_listable())
     }
@@ -291,7 +286,7 @@ mod tests {
             {"metadata": {"name": "example.com"}, "versions": [
                 {"version": "v2", "resources": [resource("boats", "Boat")]},
                 {"version": "v1", "resources": [resource("boats", "Boat"), resource("oars", "Oar")]}]},
-            // What was known of it once is known still.
+            // A stale group keeps its cached resources.
             {"metadata": {"name": "old.io"}, "versions": [
                 {"version": "v1", "freshness": "Stale", "resources": [resource("cars", "Car")]}]},
             {"metadata": {"name": "silent.io"}, "versions": [{"version": "v1", "freshness": "Stale"}]},

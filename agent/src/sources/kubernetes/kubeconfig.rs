@@ -1,4 +1,4 @@
-//! Which kubeconfig leads to a cluster: found, and several of them merged, as kubectl does it.
+//! Locates and merges kubeconfig files as `kubectl` does.
 
 use std::path::{Path, PathBuf};
 
@@ -11,24 +11,25 @@ use zeroize::Zeroizing;
 use super::api::{ApiFailure, Connection};
 use super::words;
 
-/// Where a shell finds its user's files.
+/// The environment variable for the home directory.
 const HOME: &str = "HOME";
-/// Its place there.
+/// The default kubeconfig path, relative to the home directory.
 const DEFAULT: &str = ".kube/config";
-/// What every pod's programs are told.
+/// An environment variable that is set in every pod.
 const POD: &str = "KUBERNETES_SERVICE_HOST";
 
-/// The files that say how a cluster is reached.
+/// The source of a cluster's connection settings.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Found {
-    /// These, the first of which has the first word.
+    /// Kubeconfig files, in order of precedence.
     Files(Vec<PathBuf>),
-    /// The account of the pod that this runs in.
+    /// The ServiceAccount of the current pod.
     Pod,
 }
 
-/// Looks for them. `by_hand`: for somebody at a terminal, who may rely on the kubeconfig at home. An agent does not:
-/// whoever changes its current context means another cluster for himself.
+/// Locates the connection settings. `by_hand` enables the fallback to `~/.kube/config` for
+/// interactive use. An agent never uses that file, because a user's context switch would redirect
+/// it to another cluster.
 pub(super) fn find(
     connection: &Connection,
     by_hand: bool,
@@ -60,7 +61,7 @@ pub(super) fn find(
     }
 }
 
-/// The files of a path, or of a list as `KUBECONFIG` has it, of which those that are not there are passed over.
+/// Expands a path or a `KUBECONFIG`-style list. Missing files in a list are skipped.
 fn files(given: &Path, home: Option<&Path>) -> Vec<PathBuf> {
     if given.exists() {
         return vec![given.to_owned()];
@@ -68,11 +69,11 @@ fn files(given: &Path, home: Option<&Path>) -> Vec<PathBuf> {
     let parts = std::env::split_paths(given).filter(|path| !path.as_os_str().is_empty());
     let all: Vec<PathBuf> = parts.map(|path| at_home(path, home)).collect();
     let there: Vec<PathBuf> = all.iter().filter(|path| path.exists()).cloned().collect();
-    // The error names all of them where there is none.
+    // If none exists, return all of them so that the error names them.
     if there.is_empty() { all } else { there }
 }
 
-/// What a shell makes of `~/`, which it does not see in a config, nor behind an equals sign.
+/// Expands `~/`, which a shell does not do in configuration files or after `=`.
 fn at_home(path: PathBuf, home: Option<&Path>) -> PathBuf {
     let mut parts = path.components();
     let is_home = parts.any(|part| part.as_os_str() == "~");
@@ -82,7 +83,7 @@ fn at_home(path: PathBuf, home: Option<&Path>) -> PathBuf {
     }
 }
 
-/// Reads and merges them; with their names, for people.
+/// Reads and merges the files. Also returns a description of them for error messages.
 pub(super) fn read(files: &[PathBuf]) -> Result<(Kubeconfig, String), ApiFailure> {
     let shown: Vec<String> = files.iter().map(crate::shown::path).collect();
     let what = format!("the kubeconfig {}", shown.join(" merged with "));
@@ -93,12 +94,12 @@ pub(super) fn read(files: &[PathBuf]) -> Result<(Kubeconfig, String), ApiFailure
     }
 }
 
-/// Reads one kubeconfig with a size limit, which the library does not have.
+/// Reads one kubeconfig with a size limit, which `kube` does not enforce.
 fn read_one(path: &Path) -> Result<Kubeconfig, KubeconfigError> {
     let unreadable = |error| KubeconfigError::ReadConfig(error, path.to_owned());
     let bytes = InputLimit::KUBECONFIG.read(path).map_err(unreadable)?;
     if path.is_file() {
-        // Only the library's own reader resolves relative paths in the file.
+        // Only the reader in `kube` resolves relative paths in the file.
         return Kubeconfig::read_from(path);
     }
     let text = file_text(&bytes).map(Zeroizing::new);
@@ -121,12 +122,12 @@ fn embed_pem<T: From<String>>(path: Option<&str>, data: &mut Option<T>) -> Resul
     Ok(())
 }
 
-/// Settles what the library would take otherwise than people mean it. `is_asked`: somebody is at a terminal, whom a
-/// login command may ask.
+/// Adjusts a kubeconfig where `kube` would interpret it differently from the user's intent.
+/// `is_asked` allows an exec credential plugin to prompt on the terminal.
 ///
 /// # Errors
-/// In words, when the context's user is not there: the server would be asked as nobody, and whoever grants rights by
-/// what it answers grants them to everybody.
+/// Fails if the context's user is not defined. Requests would otherwise be anonymous, and granting
+/// the permissions named in the resulting errors would grant them to everyone.
 pub(super) fn settle(
     file: &mut Kubeconfig,
     context: Option<&str>,
@@ -134,7 +135,7 @@ pub(super) fn settle(
 ) -> Result<(), String> {
     let wanted = context.or(file.current_context.as_deref()).unwrap_or_default().to_owned();
     let named = file.contexts.iter().find(|named| named.name == wanted);
-    // What else is missing the library says.
+    // `kube` reports other missing entries.
     let Some(chosen) = named.and_then(|named| named.context.clone()) else { return Ok(()) };
     let user = chosen.user.filter(|user| !user.is_empty());
     if let Some(user) = &user {
@@ -148,7 +149,8 @@ pub(super) fn settle(
         }
         let exec = found.auth_info.as_mut().and_then(|info| info.exec.as_mut());
         if let Some(exec) = exec.filter(|_| !is_asked) {
-            // What it says would stand in a log, with whatever secrets it names.
+            // In interactive mode, the plugin's output, which may contain secrets, would end up in
+            // the log.
             exec.interactive_mode = Some(ExecInteractiveMode::Never);
         }
     }
@@ -159,7 +161,7 @@ pub(super) fn settle(
         || cluster.insecure_skip_tls_verify == Some(true)
         || cluster.certificate_authority.is_some()
         || cluster.certificate_authority_data.is_some();
-    // As kubectl reads an address alone, but for a token without a certificate: none goes out in the clear.
+    // Choose the scheme as `kubectl` does, except that credentials are never sent in plaintext.
     let server = cluster.server.as_mut();
     if let Some(server) = server.filter(|server| !server.is_empty() && !server.contains("://")) {
         *server = format!("{}://{server}", if is_tls { "https" } else { "http" });
@@ -202,11 +204,11 @@ mod tests {
         assert_eq!(found(Some(&list), true, &[]), Ok(Found::Files(both.clone())));
         let (merged, _) = read(&both).unwrap();
         assert_eq!(merged.current_context.as_deref(), Some("x"));
-        // The first to say something has the word.
+        // The first file to set a value wins.
         let server = merged.clusters[0].cluster.as_ref().unwrap().server.as_deref();
         assert_eq!((merged.clusters.len(), server), (1, Some("https://one")));
 
-        // As a config and an option have it, to which no shell has seen.
+        // Paths from a configuration file or flag, which no shell has expanded.
         for path in ["~/people", "/etc/strongroom/~/people"] {
             assert_eq!(found(Some(path), true, &home), Ok(Found::Files(vec![at("people")])));
         }
@@ -218,7 +220,7 @@ mod tests {
         assert_eq!(found(Some(&list), true, &[]), Ok(Found::Files(missing.clone())));
         assert!(read(&missing).unwrap_err().to_string().contains("nothing"));
 
-        // Without one.
+        // No kubeconfig is given.
         let refused = found(None, true, &home).unwrap_err();
         assert!(refused.contains("~/.kube/config does not exist"), "{refused}");
         std::fs::write(at(DEFAULT), "").unwrap();
@@ -260,7 +262,7 @@ mod tests {
             let (server, _) = settled(cluster, user, true).unwrap();
             assert_eq!(server, expected, "{cluster} {user}");
         }
-        // A login command may ask whoever is at a terminal, and nobody else.
+        // A credential plugin may prompt only on a terminal.
         assert!(!settled(alone, ", user: u", true).unwrap().1);
         assert!(settled(alone, ", user: u", false).unwrap().1);
         let refused = settled(alone, ", user: v", true).unwrap_err();

@@ -1,5 +1,6 @@
-//! Paged lists: pages of bounded size at one resource version, the next one asked for while this one
-//! is read; where a continue token has expired, the list begins anew.
+//! Paginated list requests. Pages have a bounded size and share one resource version. The next page
+//! is prefetched while the current one is parsed, and the list restarts if its continue token
+//! expires.
 
 use std::borrow::Cow;
 use std::fmt;
@@ -19,13 +20,15 @@ use super::{made, managers};
 const PAGE_FIRST: u32 = 100;
 const PAGE_MIN: u32 = 5;
 const PAGE_MAX: u32 = 500;
-/// A page is some of this: objects may be 1.5 MiB each.
+/// Target page size. A single object can be up to 1.5 MiB.
 const PAGE_BYTES: usize = 2 << 20;
-/// Where a page says which one follows: before its items.
+/// Number of leading bytes to search for the list metadata, which precedes the items.
 const HEAD_BYTES: usize = 1024;
-/// Which manager set which field: a good part of a small object, and of use only where it matters who wrote it.
+/// Path of `managedFields`. It is a large part of a small object, and is parsed only where field
+/// ownership matters.
 const PASSED_OVER: [&str; 2] = ["metadata", "managedFields"];
-/// A token lives five minutes: a list that loses it so often is too slow for pages.
+/// Maximum number of restarts. A continue token lasts five minutes, so a list that loses it this
+/// often is too slow to paginate.
 const RESTARTS_MAX: u32 = 3;
 
 #[derive(Debug, Default, Deserialize)]
@@ -37,31 +40,30 @@ struct PageMetadata {
     resource_version: Option<String>,
 }
 
-/// What a reader is told of a list.
+/// An event from a list.
 pub(crate) enum Listed {
-    /// The list begins, or begins anew: what came before does not count.
+    /// The list is starting or restarting. Discard any earlier objects.
     Begin,
-    /// An object.
     Object(Box<Value>),
 }
 
-/// Which objects are listed.
+/// The scope and selectors of a list or watch.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct Which {
     pub(crate) namespace: Option<String>,
-    /// A label selector; empty: all.
+    /// A label selector. If empty, all objects match.
     pub(crate) labels: String,
-    /// A field selector, as `metadata.name=x`; empty: all.
+    /// A field selector such as `metadata.name=x`. If empty, all objects match.
     pub(crate) fields: String,
 }
 
 impl Which {
-    /// All of a label selector; an empty one: all.
+    /// Selects by label. An empty selector matches all objects.
     pub(crate) fn labelled(labels: &str) -> Self {
         Self { labels: labels.to_owned(), ..Self::default() }
     }
 
-    /// One object alone.
+    /// Selects a single object.
     pub(crate) fn named(name: &ObjectName) -> Self {
         Self {
             namespace: name.namespace.clone(),
@@ -79,7 +81,7 @@ impl Which {
     }
 }
 
-/// What one page is asked with.
+/// The request for one page.
 #[derive(Clone)]
 struct Question {
     api: Api,
@@ -87,7 +89,7 @@ struct Question {
     which: Which,
     limit: Option<u32>,
     token: Option<String>,
-    /// Asked for in binary form.
+    /// If set, the page is requested as protobuf.
     schema: Option<Schema>,
 }
 
@@ -114,18 +116,18 @@ impl Question {
     }
 }
 
-/// A list that is read page by page.
+/// Reads a list page by page.
 pub(crate) struct Lister {
     question: Question,
     limit: u32,
     begun: bool,
     restarts: u32,
-    /// The next page, which is on its way.
+    /// The prefetch of the next page.
     ahead: Option<AbortOnDropHandle<Result<Vec<u8>, ApiFailure>>>,
-    /// The memory of a page that was read: the next but one comes into it. Pages are megabytes, which are
-    /// dear to get from the system each time.
+    /// A buffer from an earlier page, kept for reuse because allocating megabytes for each page is
+    /// expensive.
     spare: Vec<u8>,
-    /// The version that the list is of; empty before the first page.
+    /// The list's resource version. Empty before the first page.
     pub(crate) version: String,
 }
 
@@ -150,20 +152,21 @@ impl Lister {
         }
     }
 
-    /// For who wants only what an object's normal form has: that costs the server less.
+    /// Creates a lister for callers that need only normalized content, which allows the cheaper
+    /// protobuf encoding.
     pub(crate) fn of_contents(api: &Api, kind: &Kind, which: Which) -> Self {
         let mut lister = Self::new(api, kind, which);
         lister.question.schema = Schema::of(&kind.name, &kind.version);
         lister
     }
 
-    /// Reads all pages.
+    /// Reads all pages and returns the resource version.
     pub(crate) async fn all(mut self, mut each: impl FnMut(Listed)) -> Result<String, ApiFailure> {
         while self.page(&mut each).await? {}
         Ok(self.version)
     }
 
-    /// Tells the objects of the next page; `false` after the last.
+    /// Passes the objects of the next page to `each`. Returns `false` if there are no more pages.
     pub(crate) async fn page(&mut self, each: &mut impl FnMut(Listed)) -> Result<bool, ApiFailure> {
         loop {
             if self.begun && self.question.token.is_none() {
@@ -260,7 +263,7 @@ impl Lister {
         }
     }
 
-    /// Has the next page come while this one is read.
+    /// Prefetches the next page.
     fn ask_ahead(&mut self) {
         if self.question.token.is_some() {
             let room = std::mem::take(&mut self.spare);
@@ -270,7 +273,8 @@ impl Lister {
     }
 }
 
-/// Reads a page, one object at a time: all of them at once would need several times its memory.
+/// Parses a page one object at a time, because parsing all of them at once would take several times
+/// the page's size in memory.
 fn read_page(text: &str, mut each: impl FnMut(Value)) -> serde_json::Result<PageMetadata> {
     let mut reader = serde_json::Deserializer::from_str(text);
     let are_asked_for = made::asks_who_wrote(text) || managers::are_in(text);
@@ -280,7 +284,7 @@ fn read_page(text: &str, mut each: impl FnMut(Value)) -> serde_json::Result<Page
     Ok(metadata)
 }
 
-/// A page of a list; its objects go to the function, without the field at this path.
+/// Deserializes a page and passes each object to the callback, without the field at the given path.
 struct Page<'a, F>(&'a mut F, &'a [&'a str]);
 
 impl<'de, F: FnMut(Value)> DeserializeSeed<'de> for Page<'_, F> {
@@ -308,7 +312,7 @@ impl<'de, F: FnMut(Value)> Visitor<'de> for Page<'_, F> {
     }
 }
 
-/// The objects of a page; an empty one may say `null`.
+/// Deserializes a page's items, which may be `null` if the page is empty.
 struct Items<'a, F>(&'a mut F, &'a [&'a str]);
 
 impl<'de, F: FnMut(Value)> DeserializeSeed<'de> for Items<'_, F> {
@@ -337,7 +341,7 @@ impl<'de, F: FnMut(Value)> Visitor<'de> for Items<'_, F> {
     }
 }
 
-/// A value without the field at this path; an empty one: with all.
+/// Deserializes a value without the field at the given path. An empty path keeps all fields.
 struct Without<'p>(&'p [&'p str]);
 
 impl<'de> DeserializeSeed<'de> for Without<'_> {
@@ -374,7 +378,7 @@ impl<'de> Visitor<'de> for Without<'_> {
     }
 }
 
-/// What stands before a page's items, without reading these; `None` where it stands elsewhere.
+/// Parses the list metadata without reading the items. Returns `None` if it does not precede them.
 fn head(text: &str) -> Option<PageMetadata> {
     let begin = text.get(..text.len().min(HEAD_BYTES))?;
     let (before, _) = begin.split_once("\"metadata\":")?;
@@ -385,7 +389,7 @@ fn head(text: &str) -> Option<PageMetadata> {
     serde_json::Deserializer::from_str(metadata).into_iter().next()?.ok()
 }
 
-/// How many objects the next page may have, after one of so many bytes.
+/// Returns the object limit for the next page, given the size of the previous one.
 fn next_limit(limit: u32, bytes: usize) -> u32 {
     if bytes > PAGE_BYTES {
         let share = u32::try_from(bytes / PAGE_BYTES).unwrap_or(u32::MAX).saturating_add(1);
@@ -431,7 +435,7 @@ mod tests {
             (r#"{"metadata":{},"items":null}"#, &Some(None), 0),
             (r#"{"metadata":{}}"#, &Some(None), 0),
             (r#"{"metadata":{},"items":[{"metadata":null}]}"#, &Some(None), 1),
-            // Those before the cut were told; the list has failed.
+            // Objects before the truncation are delivered, but the list fails.
             (r#"{"metadata":{},"items":[{"a":1},{"b""#, &None, 1),
             (r#"{"items":[]}"#, &None, 0),
             (r#"{"metadata":{},"items":[]}}"#, &None, 0),
@@ -461,7 +465,7 @@ mod tests {
                 Some((text("t"), text("7"))),
             ),
             (r#"{"metadata":{"resourceVersion":"7"},"items":null}"#, Some((None, text("7")))),
-            // Of an object, not of the page.
+            // The first `metadata` belongs to an object, not to the page.
             (r#"{"items":[{"metadata":{"name":"x"}}],"metadata":{"continue":"t"}}"#, None),
             (r#"{"items":[]}"#, None),
             (r#"{"metadata":{"cut"#, None),

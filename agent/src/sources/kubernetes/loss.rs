@@ -1,5 +1,5 @@
-//! Loss detection rules for Kubernetes objects. Only the data of Secrets and ConfigMaps can count as overwritten, so
-//! rollouts and changed labels or annotations never do. Pure.
+//! Loss detection rules for Kubernetes objects. Only the data of Secrets and ConfigMaps can count
+//! as overwritten, so rollouts and changed labels or annotations never do.
 
 use std::collections::BTreeMap;
 
@@ -51,7 +51,7 @@ fn comparison(item: &Item) -> Option<Comparison> {
     }
 }
 
-/// The object's kind, its namespace, and its kind within that namespace.
+/// Returns the object's groups: its kind, its namespace, and its kind within that namespace.
 fn groups(path: &[u8]) -> Groups {
     let Some(ObjectName { kind, namespace, name }) = ObjectName::parse(path) else {
         return Vec::new();

@@ -1,25 +1,28 @@
-//! What a cluster makes by itself, and would make again exactly so: no point needs it. Where people changed
-//! something of that, it is theirs. Pure.
+//! Identifies objects that the cluster generates and would recreate identically, which backups
+//! omit. An object that a user has modified is backed up.
 
 use serde_json::{Map, Value};
 
 use super::name::{KindName, ObjectName};
 
-/// Kinds that are made again by what controls them.
+/// Kinds that their controlling owner recreates.
 const BY_OWNERS: [(&str, &str); 3] = [("", "Pod"), ("apps", "ReplicaSet"), ("batch", "Job")];
-/// Whose states the cluster notes as ControllerRevisions. Others keep there what cannot be made again.
+/// Owners whose ControllerRevisions the cluster regenerates. Other owners may store irreplaceable
+/// data in them.
 const REVISED: [&str; 2] = ["DaemonSet", "StatefulSet"];
-/// How a Job says that a person made it of a CronJob, which does not do so again.
+/// The annotation on a Job that a user created from a CronJob. The CronJob does not recreate such a
+/// Job.
 const BY_PERSON: &str = "cronjob.kubernetes.io/instantiate";
-/// What the cluster's own programs note for each other; whatever people write there is overwritten. `*` stands
-/// for every namespace.
+/// Status objects of cluster components, which overwrite any user changes. `*` matches every
+/// namespace.
 const NOTES: [(&str, &str, &str, &str); 3] = [
-    // The time, and how it is doing, every ten seconds.
+    // Updated with a timestamp and status every ten seconds.
     ("", "ConfigMap", "*", "cluster-autoscaler-status"),
     ("", "ConfigMap", "kube-system", "extension-apiserver-authentication"),
     ("", "ConfigMap", "kube-system", "kube-apiserver-legacy-service-account-token-tracking"),
 ];
-/// Objects that the control plane makes in every cluster, with the labels and annotations that it gives them.
+/// Objects that the Kubernetes control plane creates in every cluster, with the labels and
+/// annotations that it sets.
 const BY_CLUSTER: [(&str, &str, &str, &str, &[&str]); 5] = [
     ("", "Service", "default", "kubernetes", &["component", "provider"]),
     ("", "ConfigMap", "*", "kube-root-ca.crt", &["kubernetes.io/description"]),
@@ -27,14 +30,14 @@ const BY_CLUSTER: [(&str, &str, &str, &str, &[&str]); 5] = [
     ("scheduling.k8s.io", "PriorityClass", "", "system-cluster-critical", &[]),
     ("scheduling.k8s.io", "PriorityClass", "", "system-node-critical", &[]),
 ];
-/// Annotations and labels by which the API server marks what it keeps up to date by itself. Manifests of others
-/// have them, too, and for these it does nothing.
+/// Annotations and labels that mark objects which the API server reconciles. Third-party manifests
+/// may also carry them, but the server does not manage those objects.
 const KEPT_UP: [(&str, &str, &str); 3] = [
     ("annotations", "rbac.authorization.kubernetes.io/autoupdate", "true"),
     ("annotations", "apf.kubernetes.io/autoupdate-spec", "true"),
     ("labels", "kube-aggregator.kubernetes.io/automanaged", ""),
 ];
-/// What stands in an object for which it matters who wrote it.
+/// Substrings that indicate an object whose `managedFields` are needed.
 const SIGNS: [&str; 5] = [
     "/autoupdate",
     "/automanaged",
@@ -42,8 +45,8 @@ const SIGNS: [&str; 5] = [
     r#""name":"system-"#,
     r#""name":"recycler-for-"#,
 ];
-/// The control plane's programs, as `managedFields` names them. Small distributions have all in one; of one
-/// that is not here too much is kept, and nothing is lost.
+/// Field manager names of control plane components, including single-binary distributions. An
+/// unlisted name only causes extra objects to be backed up.
 const PROGRAMS: [&str; 7] = [
     "kube-apiserver",
     "kube-controller-manager",
@@ -53,24 +56,24 @@ const PROGRAMS: [&str; 7] = [
     "kubelite",
     "microshift",
 ];
-/// Roles of the API server whose names do not say that.
+/// Built-in roles without the `system:` prefix.
 const BUILT_IN: [&str; 4] = ["admin", "cluster-admin", "edit", "view"];
-/// Another of these programs, with the version of its API behind it.
+/// Field manager prefix of API Priority and Fairness, which is followed by its API version.
 const PRIORITIES: &str = "api-priority-and-fairness-config-producer-";
 
-/// What a Pod is called that empties a volume whose claim is gone, for the next one (`persistentVolumeReclaimPolicy:
-/// Recycle`). It belongs to nobody, and made anew it empties the volume again.
+/// Name prefix of the Pods that wipe a released volume (`persistentVolumeReclaimPolicy: Recycle`).
+/// Such a Pod has no owner, and restoring it would wipe the volume again.
 const RECYCLER: &str = "recycler-for-";
 
-/// The label by which Endpoints and slices say who keeps them.
+/// The labels that name the manager of Endpoints and EndpointSlices.
 const ENDPOINTS_KEPT_BY: &str = "endpoints.kubernetes.io/managed-by";
 const SLICE_KEPT_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const ENDPOINTS_KEEPERS: [&str; 1] = ["endpoint-controller"];
-/// Of Services with a selector, and of Endpoints.
+/// The controllers that create EndpointSlices for Services with a selector, and for Endpoints.
 const SLICE_KEEPERS: [&str; 2] =
     ["endpointslice-controller.k8s.io", "endpointslicemirroring-controller.k8s.io"];
 
-/// Whether the cluster made an object by itself and would make it again.
+/// Returns whether the cluster generated the object and would recreate it.
 pub(super) fn is_made(name: &ObjectName, object: &Value) -> bool {
     let kind = &name.kind;
     let metadata = &object["metadata"];
@@ -102,13 +105,13 @@ pub(super) fn is_made(name: &ObjectName, object: &Value) -> bool {
     }
 }
 
-/// Whether a Pod is called like those that empty volumes.
+/// Returns whether the name is that of a volume recycler Pod.
 pub(super) fn empties_volume(name: &ObjectName) -> bool {
     name.kind.is("", "Pod") && name.name.starts_with(RECYCLER)
 }
 
-/// Whether a Job or a Pod has done what it was made for: made anew, it would do it again. A Pod that is to
-/// run for ever and was evicted has not.
+/// Returns whether a Job or Pod has finished, so that restoring it would run it again. An evicted
+/// Pod with `restartPolicy: Always` has not finished.
 pub(super) fn is_over(kind: &KindName, object: &Value) -> bool {
     let status = &object["status"];
     if kind.is("", "Pod") {
@@ -122,7 +125,7 @@ pub(super) fn is_over(kind: &KindName, object: &Value) -> bool {
     kind.is("batch", "Job") && status["conditions"].as_array().into_iter().flatten().any(ended)
 }
 
-/// Whether people added nothing to an object that every cluster has.
+/// Returns whether users have added nothing to a default cluster object.
 fn is_as_made(kind: &KindName, object: &Value, known: &[&str]) -> bool {
     let metadata = &object["metadata"];
     let mut notes = fields(&metadata["labels"]).chain(fields(&metadata["annotations"]));
@@ -130,7 +133,7 @@ fn is_as_made(kind: &KindName, object: &Value, known: &[&str]) -> bool {
         return false;
     }
     if kind.is("", "ConfigMap") {
-        // Lists of these do not say who wrote them.
+        // ConfigMaps are listed without `managedFields`.
         return fields(&object["data"]).all(|key| key == "ca.crt");
     }
     writers(object).is_none_or(|mut writers| writers.all(is_program))
@@ -140,7 +143,7 @@ fn fields(of: &Value) -> impl Iterator<Item = &str> {
     of.as_object().map(Map::keys).into_iter().flatten().map(String::as_str)
 }
 
-/// Whether the API server keeps an object up to date, and nobody else has written it.
+/// Returns whether the API server reconciles the object and is its only writer.
 fn is_kept_up(kind: &KindName, object: &Value) -> bool {
     let is_marked = |(place, key, value): &(&str, &str, &str)| {
         let is = object["metadata"][*place][*key].as_str();
@@ -154,20 +157,22 @@ fn is_kept_up(kind: &KindName, object: &Value) -> bool {
         }
 }
 
-/// Whether rights that the server marks may hold some that people gave. It adds what is missing and leaves the
-/// rest, and the list belongs to it alone afterwards.
+/// Returns whether an auto-updated RBAC object may contain user-granted permissions. Reconciliation
+/// adds missing entries, keeps the rest, and leaves the server as the list's only manager.
 fn is_mixed(kind: &KindName, object: &Value) -> bool {
     if kind.kind.ends_with("Binding") {
-        // What it adds to, people had changed: its own bindings are the same in all versions.
+        // Default bindings are the same in all versions, so a later update implies that a user
+        // changed the binding.
         let has_subjects = object["subjects"].as_array().is_some_and(|all| !all.is_empty());
         return was_added_to(object)
             || !has_subjects && object["metadata"]["name"] != "system:node";
     }
-    // Roles grow with each version.
+    // Default roles gain rules with each Kubernetes version.
     was_added_to(object) && gives_more(object)
 }
 
-/// Whether a role has rights to what others bring. One that is made of others holds what these do.
+/// Returns whether a role grants access to third-party API groups. Aggregated roles are exempt,
+/// because their rules come from other roles.
 fn gives_more(object: &Value) -> bool {
     let rules = object["rules"].as_array().into_iter().flatten();
     let mut groups = rules.flat_map(|rule| rule["apiGroups"].as_array().into_iter().flatten());
@@ -177,8 +182,8 @@ fn gives_more(object: &Value) -> bool {
     object["aggregationRule"].is_null() && groups.any(is_foreign)
 }
 
-/// The same of rights that are older than the notes of who wrote them (Kubernetes 1.17): by what they are called, and to
-/// whom they are given.
+/// Recognizes default RBAC objects that predate `managedFields` (Kubernetes 1.17) by their names
+/// and subjects.
 fn is_named_by_server(object: &Value) -> bool {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let name = text(&object["metadata"]["name"]);
@@ -195,7 +200,7 @@ fn was_added_to(object: &Value) -> bool {
     entries(object).any(|entry| entry["time"].as_str() > made)
 }
 
-/// Who wrote an object, but for its status; `None` where that is not known.
+/// Returns the object's field managers, excluding subresources, or `None` if they are unknown.
 fn writers(object: &Value) -> Option<impl Iterator<Item = &str>> {
     entries(object).next()?;
     Some(entries(object).map(|entry| entry["manager"].as_str().unwrap_or_default()))
@@ -210,12 +215,12 @@ fn is_program(writer: &str) -> bool {
     PROGRAMS.contains(&writer) || writer.starts_with(PRIORITIES)
 }
 
-/// Whether a page of a list has objects for which it matters who wrote them.
+/// Returns whether a list page may contain objects whose `managedFields` are needed.
 pub(super) fn asks_who_wrote(page: &str) -> bool {
     SIGNS.iter().any(|sign| page.contains(sign))
 }
 
-/// Whether the cluster keeps these endpoints, and not somebody who wrote them.
+/// Returns whether the cluster, rather than a user, manages these Endpoints or this EndpointSlice.
 pub(super) fn is_kept_by_cluster(name: &ObjectName, object: &Value) -> bool {
     let metadata = &object["metadata"];
     let is_kept = |label: &str, keepers: &[&str]| {
@@ -223,18 +228,18 @@ pub(super) fn is_kept_by_cluster(name: &ObjectName, object: &Value) -> bool {
     };
     let is_kept = match Where::of(&name.kind) {
         None => return false,
-        // The label stays when a Service selects nothing any more, and what people write there is theirs: see
-        // `endpoints_of`. These are a lock, by which one program leads.
+        // Ignore the managed-by label, which remains after a Service loses its selector. The
+        // Service decides that case. Only leader election locks are matched here.
         Some(Where::Endpoints) => {
             metadata["annotations"]["control-plane.alpha.kubernetes.io/leader"].is_string()
         }
         Some(Where::Slice) => is_kept(SLICE_KEPT_BY, &SLICE_KEEPERS),
     };
-    // The API servers say there where they are.
+    // The API servers publish their addresses in `default/kubernetes`.
     is_kept || name.name == "kubernetes" && name.namespace.as_deref() == Some("default")
 }
 
-/// How a cluster says where a Service leads.
+/// The kinds that hold a Service's endpoints.
 enum Where {
     Endpoints,
     Slice,
@@ -250,8 +255,8 @@ impl Where {
     }
 }
 
-/// A label selector that leaves out what a controller keeps: there is some for every Service, and it changes with
-/// every Pod.
+/// Returns a label selector that excludes controller-managed endpoints, which exist for every
+/// Service and change with every Pod.
 pub(super) fn without_kept(kind: &KindName) -> Option<String> {
     let without = |label: &str, keepers: &[&str]| format!("{label} notin ({})", keepers.join(","));
     Some(match Where::of(kind)? {
@@ -260,8 +265,8 @@ pub(super) fn without_kept(kind: &KindName) -> Option<String> {
     })
 }
 
-/// The Endpoints of a Service, and whether the cluster makes them, since it selects Pods. Only that tells them from
-/// those that people write.
+/// Returns the name of a Service's Endpoints, and whether the cluster generates them because the
+/// Service has a selector. Nothing else distinguishes them from user-written Endpoints.
 pub(super) fn endpoints_of(name: &ObjectName, object: &Value) -> Option<(ObjectName, bool)> {
     if !name.kind.is("", "Service") {
         return None;
@@ -318,7 +323,7 @@ mod tests {
             ("nobody knows", binding, rights(json!([]), json!({})), true),
             ("nobody knows", binding, rights(json!([]), admins), false),
             ("nobody knows", role, rights(json!([]), of("scheduling.x-k8s.io")), false),
-            // What people had taken out came back, and what they had added is the server's now.
+            // The server restored removed entries and took ownership of the user's additions.
             ("the server added", binding, rights(json!([later()]), json!({})), false),
             ("nobody has it", binding, rights(json!([server()]), json!({"subjects": null})), false),
             ("untouched", role, rights(json!([server()]), of("apps")), true),
@@ -364,7 +369,7 @@ mod tests {
             ("core/Pod/default/recycler", writers("kube-controller-manager"), false),
             (schema, flow("api-priority-and-fairness-config-producer-v1"), true),
             (schema, flow("kubectl-label"), false),
-            // What is overwritten at once is nobody's.
+            // User changes to this object are overwritten immediately.
             (
                 "core/ConfigMap/kube-system/cluster-autoscaler-status",
                 with(json!({"a": "b"}), json!({})),
@@ -388,7 +393,7 @@ mod tests {
             ("discovery.k8s.io/EndpointSlice/shop/db-2", &slice(SLICE_KEEPERS[1]), true),
             ("discovery.k8s.io/EndpointSlice/default/kubernetes", &plain, true),
             ("core/Endpoints/shop/db", &plain, false),
-            // Their Service may have had a selector once.
+            // The Service may have had a selector in the past.
             ("core/Endpoints/shop/web", &endpoints("endpoint-controller"), false),
             ("core/Endpoints/shop/leader", &lock, true),
             ("core/Endpoints/default/kubernetes", &plain, true),

@@ -1,28 +1,32 @@
-//! Who owns which field of an object (`managedFields`). Who applies on the server's side, as Flux, Helm and
-//! `kubectl apply --server-side` do, takes away by it what it does not want any more, and is refused what
-//! others own. Pure.
+//! Backs up and restores field ownership (`managedFields`).
+//!
+//! Server-side apply clients such as Flux, Helm and `kubectl apply --server-side` rely on ownership
+//! to remove fields that they no longer set, and get conflicts on fields that others own.
 
 use serde_json::{Map, Value, json};
 
-/// Whose name fields have while a restore writes; afterwards they are given back.
+/// The field manager used during a restore. Ownership is returned to the original managers
+/// afterwards.
 pub(crate) const RESTORER: &str = "strongroom";
-/// The same of an object that still lacks a part, which comes at the end.
+/// The field manager of an object that is completed at the end of the restore.
 pub(crate) const UNFINISHED: &str = "strongroom-unfinished";
-/// Annotations by which tools know what they changed themselves, and the names that fields have then. Who applies
-/// on the server's side later finds his own by these.
+/// Annotations with which client-side tools track their changes, and the tools' field manager
+/// names. A later server-side apply uses these names to find its own fields.
 const BY_ANNOTATION: [(&str, &str); 2] = [
     ("kubectl.kubernetes.io/last-applied-configuration", "kubectl-client-side-apply"),
     ("meta.helm.sh/release-name", "helm"),
 ];
 
-/// Whether a page of a list has anything that matters here: many have not, and need not be read for it.
+/// Returns whether a list page may contain `managedFields` that must be backed up. Many pages do
+/// not, and skip parsing them.
 pub(crate) fn are_in(page: &str) -> bool {
     page.contains(r#""operation":"Apply""#)
         || page.contains(r#""manager":"strongroom"#)
         || BY_ANNOTATION.iter().any(|(annotation, _)| page.contains(annotation))
 }
 
-/// As whom a restore makes an object with these annotations, of whose owners a point says nothing.
+/// Returns the field manager implied by an object's annotations, for use when the backup has no
+/// `managedFields`.
 pub(crate) fn by_annotation(annotations: &Map<String, Value>) -> Option<&'static str> {
     let known = BY_ANNOTATION.iter().find(|(annotation, _)| annotations.contains_key(*annotation));
     known.map(|(_, manager)| *manager)
@@ -36,16 +40,16 @@ fn is_ours(entry: &Value) -> bool {
     entry["manager"] == RESTORER || entry["manager"] == UNFINISHED
 }
 
-/// What is left to a restore where nobody else owns anything: nobody changes a name, and with no owner at all
-/// the server would invent one that refuses the next apply.
+/// Returns a placeholder entry that owns only the immutable name. With no manager at all, the
+/// server would invent one that conflicts with the next apply.
 fn nobody(api_version: &Value) -> Value {
     json!({"manager": RESTORER, "operation": "Update", "apiVersion": api_version, "fieldsType": "FieldsV1",
         "fieldsV1": {"f:metadata": {"f:name": {}}}})
 }
 
-/// What a point keeps of an object's owners: all of them where somebody applied on the server's side or may do so
-/// later, and nothing where not, nor where all is of the one who is known by his annotation. Times, and what stands
-/// for itself, are left out.
+/// Returns the `managedFields` to back up: all entries if server-side apply is or may later be
+/// used. Returns `None` otherwise, or if the only manager is the one implied by an annotation.
+/// Timestamps, owner references and, unless requested, status are omitted.
 pub(crate) fn kept(object: &Value, keep_status: bool) -> Option<Value> {
     let entries = entries(object).iter().filter(|entry| !is_ours(entry));
     let entries = entries.filter(|entry| keep_status || entry["subresource"] != "status");
@@ -57,7 +61,7 @@ pub(crate) fn kept(object: &Value, keep_status: bool) -> Option<Value> {
         (None, all) => all.iter().all(|entry| entry["operation"] != "Apply"),
         (Some(_), []) => true,
         (Some(maker), [one]) => one["operation"] != "Apply" && one["manager"] == maker,
-        // Who applies later would take away what the others had added.
+        // Without these entries, a later apply would remove the fields that other managers added.
         (Some(_), _) => false,
     };
     (!is_known).then(|| kept.into())
@@ -70,7 +74,7 @@ fn fields_of(entry: &Value, keep_status: bool) -> Option<Value> {
     if !keep_status {
         fields.remove("f:status");
     }
-    // By UIDs, which owners have only once.
+    // Owner references are keyed by UID, which a restore does not preserve.
     if let Some(metadata) = fields.get_mut("f:metadata").and_then(Value::as_object_mut) {
         metadata.remove("f:ownerReferences");
         if metadata.is_empty() {
@@ -80,25 +84,26 @@ fn fields_of(entry: &Value, keep_status: bool) -> Option<Value> {
     (!fields.is_empty()).then_some(entry)
 }
 
-/// Puts what [`kept`] said into the object that a point keeps.
+/// Writes the result of [`kept`] into the object that is stored in the backup.
 pub(crate) fn put(object: &mut Value, managers: Option<Value>) {
     if let (Some(metadata), Some(managers)) = (object["metadata"].as_object_mut(), managers) {
         metadata.insert("managedFields".to_owned(), managers);
     }
 }
 
-/// Takes it out again.
+/// Removes and returns an object's `managedFields`.
 pub(crate) fn take(object: &mut Value) -> Option<Value> {
     object.get_mut("metadata")?.as_object_mut()?.remove("managedFields")
 }
 
-/// As whom an object is made, of which the point keeps these owners.
+/// Returns the field manager with which to create an object, given its backed-up managers.
 pub(crate) fn maker(object: &Value, managers: Option<&Value>) -> &'static str {
     let annotations = object["metadata"]["annotations"].as_object();
     annotations.filter(|_| managers.is_none()).and_then(by_annotation).unwrap_or(RESTORER)
 }
 
-/// Whether a restore still owns fields of an object: it was cut off, or is one of those that kept them.
+/// Returns whether a restore still owns fields of the object, because it was interrupted or did not
+/// return them.
 pub(crate) fn are_owed(object: &Value) -> bool {
     entries(object).iter().any(|entry| is_ours(entry) && *entry != nobody_like(entry))
 }
@@ -111,12 +116,13 @@ fn nobody_like(entry: &Value) -> Value {
     nobody
 }
 
-/// Whether a restore left an object for its end.
+/// Returns whether a restore deferred completing the object.
 pub(crate) fn are_unfinished(object: &Value) -> bool {
     entries(object).iter().any(|entry| entry["manager"] == UNFINISHED)
 }
 
-/// The owners that an object gets back: those that are `wanted`, and who else wrote since. `None`: it has them.
+/// Returns the `managedFields` to set after a restore: `wanted` plus any managers that have written
+/// since. Returns `None` if no change is needed.
 pub(crate) fn given_back(object: &Value, wanted: Option<&Value>) -> Option<Value> {
     let now = entries(object);
     let ours = now.iter().find(|entry| is_ours(entry))?;
@@ -165,7 +171,7 @@ mod tests {
         flux["fieldsV1"]["f:status"] = json!({"f:phase": {}});
         flux["fieldsV1"]["f:metadata"] = json!({"f:ownerReferences": {"k:{\"uid\":\"u\"}": {}}});
         let ours = entry(RESTORER, "Apply", &data);
-        // In the same order, whenever it was read.
+        // The order is stable regardless of the input order.
         let all = [edit, flux.clone(), status.clone(), ours.clone()];
         assert_eq!(kept(&object(&all), false), Some(expected));
         assert_eq!(kept(&object(&all), true).unwrap().as_array().unwrap().len(), 3);
@@ -190,7 +196,7 @@ mod tests {
             (applied, vec![&kubectl, &label], Some(json!([kubectl, label]))),
             (released, vec![&helm], None),
             (released, vec![&label, &helm], Some(json!([helm, label]))),
-            // Not who would get it all.
+            // The only manager is not the one that the annotation implies.
             (released, vec![&label], Some(json!([label]))),
             (released, vec![], None),
             ("other", vec![&kubectl, &label], None),

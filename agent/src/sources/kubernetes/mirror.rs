@@ -1,6 +1,8 @@
-//! What a cluster holds, as its watches tell: names and fingerprints of all objects, and the bytes
-//! of those that changed since the last point, up to a bound. A backup of changes lists from here
-//! and asks the server for nothing that did not change.
+//! A watch-driven cache of a cluster's objects.
+//!
+//! It holds the names and fingerprints of all objects, and a bounded amount of content for those
+//! that changed since the last backup. A change-triggered backup lists from this cache and requests
+//! nothing that is unchanged.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -22,37 +24,37 @@ use super::source::{Fingerprint, HELD_BYTES_MAX};
 use super::troubles::FORBIDDEN;
 use crate::sources::{Place, Trouble};
 
-/// What was not heard of for so long may have changed: only a list can say.
+/// Time without contact after which the cache is stale and a full list is required.
 const DEAF_MILLIS: u64 = 60_000;
 
-/// Since when nothing is heard.
+/// A period without contact.
 #[derive(Debug, Clone, Copy)]
 struct Silence {
     since: u64,
-    /// Whether it is as long that the mirror does not count any more.
+    /// Whether the period is long enough to make the cache stale.
     is_deaf: bool,
 }
 
-/// How far the watching of one kind is.
+/// The watch state of one kind.
 #[derive(Debug, Clone, PartialEq, Eq)]
 enum Standing {
-    /// It is being listed.
+    /// The kind is being listed.
     Filling,
-    /// Every change is heard.
+    /// The kind is being watched.
     Following,
-    /// It may be listed and not watched, for this reason: it is listed again and again.
+    /// The kind can be listed but not watched, for the given reason, so it is polled.
     Unwatched(String),
-    /// It cannot be read.
+    /// The kind cannot be read.
     Troubled(Trouble, String),
 }
 
-/// One cluster's objects.
+/// The cached objects of one cluster.
 pub(crate) struct Mirror {
     clock: Arc<dyn Clock>,
     state: Mutex<State>,
-    /// Rung when something changed, or a kind's standing did.
+    /// Notified when an object or a kind's watch state changes.
     pub(crate) rung: Notify,
-    /// Rung when the cluster may serve other kinds than before.
+    /// Notified when the set of served kinds may have changed.
     pub(crate) kinds_changed: Notify,
 }
 
@@ -61,28 +63,29 @@ struct State {
     kinds: Kinds,
     /// The policy, resolved against `kinds`.
     policy: Arc<Policy>,
-    /// The positions of the `exclude` patterns that have matched an object.
+    /// The indexes of the `exclude` patterns that have matched an object.
     used_excludes: BTreeSet<usize>,
     standing: BTreeMap<KindName, Standing>,
     objects: BTreeMap<KindName, BTreeMap<Vec<u8>, (Fingerprint, Place)>>,
-    /// Endpoints that the cluster makes for Services, by path: they are in no listing, whether they are there or not.
+    /// Paths of the Endpoints that the cluster generates for Services. They are excluded from
+    /// listings.
     left: HashSet<Vec<u8>>,
     cluster: Option<Zeroizing<Vec<u8>>>,
-    /// Bytes of what changed, with the number of the change.
+    /// The content of changed objects, each with its change number.
     contents: HashMap<Vec<u8>, (u64, Zeroizing<Vec<u8>>)>,
     held_bytes: usize,
-    /// How many changes were seen.
+    /// Number of changes seen.
     changes: u64,
-    /// The last of them that was listed.
+    /// The change number at the last listing.
     taken: u64,
     pending: Option<Pending>,
-    /// Kinds whose watch does not come about; `None` for the cluster itself.
+    /// Kinds whose watch cannot be established. `None` is the API server itself.
     silent: BTreeMap<Option<KindName>, Silence>,
-    /// Whether a backup was called for because of them.
+    /// Whether the stale state has already triggered a backup.
     was_deaf: bool,
 }
 
-/// One object as a list or a watch gave it.
+/// An object received from a list or watch.
 pub(crate) struct Seen {
     pub(crate) name: ObjectName,
     pub(crate) place: Place,
@@ -94,12 +97,12 @@ impl Mirror {
         Self { clock, state: Mutex::default(), rung: Notify::new(), kinds_changed: Notify::new() }
     }
 
-    /// The time by the mirror's clock, in milliseconds.
+    /// Returns the monotonic time in milliseconds.
     pub(crate) fn now(&self) -> u64 {
         self.clock.elapsed_millis()
     }
 
-    /// A kind, or the cluster itself, answers.
+    /// Records a response for a kind or, with `None`, from the API server itself.
     pub(crate) fn heard(&self, of: Option<&KindName>) {
         let now = self.now();
         let was_deaf = self.with(|state| {
@@ -112,8 +115,9 @@ impl Mirror {
         }
     }
 
-    /// A kind, or the cluster itself, has not answered since a moment. Whether that is so long that
-    /// the mirror does not count any more: then a backup asks the server, and reports what it says.
+    /// Records that a kind, or the API server, has not responded since `since`. Returns whether the
+    /// cache is now stale, in which case a backup queries the server directly and reports the
+    /// result.
     pub(crate) fn unheard(&self, of: Option<&KindName>, since: u64) -> bool {
         let now = self.now();
         let (is_deaf, is_new) = self.with(|state| {
@@ -133,7 +137,7 @@ impl Mirror {
         is_deaf
     }
 
-    /// Whether something was not heard of for so long that the mirror does not count.
+    /// Returns whether the cache is stale because of a long silence.
     pub(crate) fn is_deaf(&self) -> bool {
         self.with(|state| state.is_deaf())
     }
@@ -142,12 +146,12 @@ impl Mirror {
         work(&mut self.state.lock().unwrap_or_else(PoisonError::into_inner))
     }
 
-    /// The cluster's own item.
+    /// Sets the content of the cluster identity item.
     pub(crate) fn set_cluster(&self, bytes: Zeroizing<Vec<u8>>) {
         self.with(|state| state.cluster = Some(bytes));
     }
 
-    /// The resolved policy that selects the objects.
+    /// Returns the resolved policy that selects the objects.
     pub(super) fn policy(&self) -> Arc<Policy> {
         self.with(|state| state.policy.clone())
     }
@@ -161,8 +165,8 @@ impl Mirror {
         self.with(|state| state.used_excludes.extend(patterns));
     }
 
-    /// What the cluster serves, and which of it is followed. Kinds that are not any more are
-    /// forgotten with their objects.
+    /// Sets the served kinds and those that are watched. Kinds that are no longer watched are
+    /// dropped with their objects.
     pub(crate) fn set_kinds(&self, kinds: Kinds, followed: &[KindName]) {
         let now = self.clock.elapsed_millis();
         self.with(|state| {
@@ -172,7 +176,7 @@ impl Mirror {
                 let is_told = matches!(standing, Standing::Troubled(..) | Standing::Unwatched(_));
                 followed.contains(kind) || !is_told
             });
-            // That something can be read again, or is not wanted any more, is to be told, too.
+            // Clearing a kind's issue also counts as a change, so that it is reported.
             if state.standing.len() < before {
                 state.change(now);
             }
@@ -195,7 +199,7 @@ impl Mirror {
         self.rung.notify_one();
     }
 
-    /// There are kinds that nobody has listed yet.
+    /// Registers kinds that have not been listed yet.
     pub(crate) fn expect(&self, kinds: Vec<KindName>) {
         self.with(|state| {
             for kind in kinds {
@@ -204,7 +208,7 @@ impl Mirror {
         });
     }
 
-    /// A kind was listed whole: what is not among these is gone.
+    /// Completes the listing of a kind, and removes the objects that are not in `there`.
     pub(crate) fn settle(&self, kind: &Kind, there: &HashSet<Vec<u8>>) {
         let now = self.clock.elapsed_millis();
         self.with(|state| {
@@ -218,7 +222,7 @@ impl Mirror {
             if !matches!(standing, Standing::Unwatched(_)) {
                 *standing = Standing::Following;
             }
-            // That a kind can be read again is to be told, too.
+            // A kind becoming readable again also counts as a change, so that it is reported.
             if !gone.is_empty() || was_troubled {
                 state.change(now);
             }
@@ -226,7 +230,7 @@ impl Mirror {
         self.rung.notify_one();
     }
 
-    /// A kind that was followed is listed anew: what is known of it may be old.
+    /// Marks a watched kind as being listed again, because its cached objects may be outdated.
     pub(crate) fn fills(&self, kind: &KindName) {
         self.with(|state| {
             if let Some(standing @ Standing::Following) = state.standing.get_mut(kind) {
@@ -235,12 +239,13 @@ impl Mirror {
         });
     }
 
-    /// A kind that was listed cannot be watched: what is known of it counts, and a person is told.
+    /// Records that a listed kind cannot be watched. Its cached objects remain valid, and an issue
+    /// is reported.
     pub(crate) fn unwatched(&self, kind: &KindName, words: String) {
         self.stand(kind, Standing::Unwatched(words));
     }
 
-    /// The watch of a kind goes on.
+    /// Records that a kind's watch is working.
     pub(crate) fn follows(&self, kind: &KindName) {
         let is_new =
             self.with(|state| matches!(state.standing.get(kind), Some(Standing::Unwatched(_))));
@@ -264,7 +269,7 @@ impl Mirror {
         self.rung.notify_one();
     }
 
-    /// An object is there, new, changed or as it was.
+    /// Adds or updates an object.
     pub(crate) fn put(&self, seen: Seen) {
         let now = self.clock.elapsed_millis();
         if self.with(|state| state.take(seen, now)) {
@@ -272,7 +277,8 @@ impl Mirror {
         }
     }
 
-    /// Whether Endpoints are left to the cluster. The Service that says so is a change of its own.
+    /// Sets whether Endpoints are excluded as cluster-generated. The Service that determines this
+    /// counts as the change.
     pub(crate) fn leave(&self, endpoints: Vec<u8>, is_left: bool) {
         self.with(|state| match is_left {
             true => state.left.insert(endpoints),
@@ -280,7 +286,7 @@ impl Mirror {
         });
     }
 
-    /// An object is gone.
+    /// Removes an object.
     pub(crate) fn remove(&self, name: &ObjectName) {
         let now = self.clock.elapsed_millis();
         let path = name.path();
@@ -300,24 +306,24 @@ impl Mirror {
         }
     }
 
-    /// A kind cannot be read.
+    /// Records that a kind cannot be read.
     pub(crate) fn trouble(&self, kind: &KindName, trouble: Trouble, words: String) {
         self.stand(kind, Standing::Troubled(trouble, words));
     }
 
-    /// Milliseconds until changes are to be backed up; `None`: nothing changed, or not every kind
-    /// was listed yet.
+    /// Returns the milliseconds until pending changes should be backed up. Returns `None` if
+    /// nothing changed or some kind has not been listed yet.
     pub(crate) fn wait(&self) -> Option<u64> {
         let now = self.clock.elapsed_millis();
         let is_due = |state: &State| state.is_whole() || state.is_deaf();
         self.with(|state| state.pending.filter(|_| is_due(state)).map(|p| p.wait(now)))
     }
 
-    /// Everything, if every kind was listed and is heard of.
+    /// Returns the full inventory, if every kind has been listed and the cache is not stale.
     pub(crate) fn snapshot(&self) -> Option<Inventory> {
         self.with(|state| {
             if state.is_deaf() {
-                // Whoever asks lists for himself.
+                // The caller lists from the server instead.
                 state.pending = None;
                 return None;
             }
@@ -359,12 +365,13 @@ impl Mirror {
         })
     }
 
-    /// Changes with everything that [`Mirror::objects`] looks at.
+    /// Returns a marker that changes whenever the result of [`Mirror::objects`] may change.
     pub(crate) fn mark(&self) -> (u64, bool) {
         self.with(|state| (state.changes, state.is_whole()))
     }
 
-    /// What is there of a controller's objects. Only what was read whole can be empty.
+    /// Returns the presence of a controller's objects. They are empty only if all relevant kinds
+    /// were read.
     pub(crate) fn objects(&self, controller: &Controller) -> Objects {
         self.with(|state| {
             let mut kinds = state.objects.values();
@@ -376,7 +383,7 @@ impl Mirror {
             let mut standing = state.standing.iter();
             let unread =
                 standing.any(|(kind, standing)| *standing != Standing::Following && concerns(kind));
-            // What the policy leaves out may be there all the same.
+            // Objects of kinds that the policy excludes may still exist.
             let is_left_out = |kind: &Kind| {
                 concerns(&kind.name)
                     && !state.standing.contains_key(&kind.name)
@@ -387,7 +394,8 @@ impl Mirror {
         })
     }
 
-    /// Whether an object is among what is taken; `None` before everything was listed.
+    /// Returns whether the object is among the selected objects, or `None` if the listing is
+    /// incomplete.
     pub(crate) fn has(&self, name: &ObjectName) -> Option<bool> {
         self.with(|state| {
             let objects = state.objects.get(&name.kind);
@@ -396,7 +404,7 @@ impl Mirror {
         })
     }
 
-    /// The bytes of an object, where they are at hand.
+    /// Takes an object's content from the cache, if it is there.
     pub(crate) fn content(&self, path: &[u8]) -> Option<Zeroizing<Vec<u8>>> {
         self.with(|state| {
             if path == CLUSTER_ITEM {
@@ -408,12 +416,12 @@ impl Mirror {
         })
     }
 
-    /// From now on a kind is read in this version.
+    /// Sets the version in which a kind is read.
     pub(crate) fn choose(&self, kind: Kind) {
         self.with(|state| state.kinds.choose(kind));
     }
 
-    /// What the cluster serves.
+    /// Returns the served kinds.
     pub(crate) fn kinds(&self) -> Kinds {
         self.with(|state| state.kinds.clone())
     }
@@ -427,7 +435,8 @@ impl Mirror {
         self.with(|state| state.kinds.earlier(name))
     }
 
-    /// A point holds what was listed last: its bytes need not be held any more.
+    /// Drops the cached content of the changes that the last listing included, now that they are
+    /// backed up.
     pub(crate) fn committed(&self) {
         self.with(|state| {
             let change = state.taken;
@@ -436,7 +445,7 @@ impl Mirror {
         });
     }
 
-    /// A backup failed: what it should have taken is still to be taken.
+    /// Marks the changes as pending again after a failed backup.
     pub(crate) fn again(&self) {
         let now = self.clock.elapsed_millis();
         self.with(|state| state.pending = Some(Pending::seen(state.pending, now)));
@@ -448,7 +457,8 @@ impl State {
         self.silent.values().any(|silence| silence.is_deaf)
     }
 
-    /// Whether deafness is over; what the last point could not prove is to be proved then.
+    /// Returns whether the cache has recovered from being stale. If so, schedules a backup to
+    /// replace the incomplete one.
     fn hears_again(&mut self, now: u64) -> bool {
         let is_over = self.was_deaf && !self.is_deaf();
         if is_over {
@@ -458,7 +468,7 @@ impl State {
         is_over
     }
 
-    /// Whether it is what the cluster holds.
+    /// Returns whether the cache reflects the whole cluster.
     fn is_whole(&self) -> bool {
         self.cluster.is_some()
             && !self.is_deaf()
@@ -471,7 +481,7 @@ impl State {
         self.pending = Some(Pending::seen(self.pending, now));
     }
 
-    /// Notes an object; whether it changed.
+    /// Stores an object and returns whether it changed.
     fn take(&mut self, seen: Seen, now: u64) -> bool {
         let (path, now_there) = (seen.name.path(), (Fingerprint::of(&seen.bytes), seen.place));
         let objects = self.objects.entry(seen.name.kind).or_default();
@@ -568,7 +578,7 @@ mod tests {
         mirror.set_kinds(Kinds::default(), &[kind().name, other.clone()]);
         mirror.trouble(&other, FORBIDDEN, "no".to_owned());
         assert_eq!(mirror.objects(&controller), Objects::Unknown);
-        // What a fresh installation has counts for nothing; another kind's trouble neither.
+        // Default objects and issues with unrelated kinds are ignored.
         fill(&mirror, vec![seen("made", "1")]);
         assert_eq!(mirror.objects(&controller), Objects::Empty);
         mirror.put(seen("rule", "1"));
@@ -577,7 +587,7 @@ mod tests {
         assert_eq!(mirror.has(&kind().object(Some("shop"), "none")), Some(false));
         mirror.trouble(&kind().name, Trouble::UNREADABLE, "no".to_owned());
         assert_eq!(mirror.objects(&controller), Objects::Unknown);
-        // Served, and left out by the policy: nobody looked.
+        // The kind is served but excluded by the policy, so its objects are unknown.
         let mut kinds = Kinds::default();
         kinds.choose(kind());
         mirror.set_kinds(kinds, &[other]);
@@ -590,7 +600,7 @@ mod tests {
         assert!(mirror.snapshot().is_none());
         mirror.set_cluster(Zeroizing::new(b"{}".to_vec()));
         mirror.set_kinds(Kinds::default(), &[kind().name]);
-        // Not every kind was listed yet: what is there is no whole.
+        // The cache is incomplete until every kind has been listed.
         mirror.put(seen("a", "1"));
         assert_eq!((mirror.wait(), mirror.snapshot().is_none()), (None, true));
         fill(&mirror, vec![seen("a", "1"), seen("b", "1")]);
@@ -599,7 +609,7 @@ mod tests {
             paths(&mirror),
             ["cluster.json", "core/ConfigMap/shop/a", "core/ConfigMap/shop/b"]
         );
-        // Taken; the same bytes again are no change, other ones are.
+        // After a snapshot, identical content is not a change, but different content is.
         assert_eq!(mirror.wait(), None);
         mirror.put(seen("a", "1"));
         assert_eq!(mirror.wait(), None);
@@ -610,7 +620,7 @@ mod tests {
         assert_eq!(&content[..], b"2");
         mirror.committed();
         assert!(mirror.content(b"core/ConfigMap/shop/b").is_none());
-        // A new list without an object: it is gone.
+        // An object that is missing from a new list was deleted.
         fill(&mirror, vec![seen("a", "2")]);
         assert_eq!(mirror.wait(), Some(500));
         assert_eq!(paths(&mirror), ["cluster.json", "core/ConfigMap/shop/a"]);
@@ -618,7 +628,7 @@ mod tests {
         assert_eq!(mirror.wait(), None);
         mirror.remove(&kind().object(Some("shop"), "a"));
         assert_eq!(mirror.wait(), Some(500));
-        // A kind that is not served any more, and one that cannot be read.
+        // A kind that cannot be read is reported as unknown.
         fill(&mirror, vec![seen("a", "2")]);
         mirror.trouble(&kind().name, FORBIDDEN, "no".to_owned());
         let Inventory { entries, listing, .. } = mirror.snapshot().unwrap();
@@ -626,12 +636,13 @@ mod tests {
         assert_eq!(listing.troubles, [(FORBIDDEN, b"core/ConfigMap (no)".to_vec())]);
         assert!(listing.unknown.covers(b"core/ConfigMap/shop/a"));
         assert!(!listing.unknown.covers(b"core/ConfigMaps/shop/a"));
-        // It can be read again, and holds nothing: that is a change all the same.
+        // Becoming readable again is a change, even if the kind is empty.
         assert_eq!(mirror.wait(), None);
         fill(&mirror, Vec::new());
         assert_eq!(mirror.wait(), Some(500));
         assert!(mirror.snapshot().unwrap().listing.troubles.is_empty());
-        // It can be listed and not watched: what is there counts, and lists change nothing of that.
+        // A kind that cannot be watched keeps its objects, and listing it again does not clear the
+        // issue.
         fill(&mirror, vec![seen("a", "2")]);
         mirror.unwatched(&kind().name, "no".to_owned());
         fill(&mirror, vec![seen("a", "2")]);
@@ -654,7 +665,7 @@ mod tests {
         fill(&mirror, vec![seen("a", "1"), seen("made", "1")]);
         mirror.leave(seen("made", "").name.path(), true);
         assert_eq!(paths(&mirror), ["cluster.json", "core/ConfigMap/shop/a"]);
-        // It changes all the time.
+        // Updates to a generated object are not changes.
         mirror.put(seen("made", "2"));
         assert_eq!(mirror.wait(), None);
         mirror.leave(seen("made", "").name.path(), false);
@@ -674,7 +685,7 @@ mod tests {
         mirror.snapshot().unwrap();
         let of = Some(&kind().name).cloned();
         at(70_000);
-        // A watch that breaks and goes on is nothing.
+        // A brief watch interruption has no effect.
         assert!(!mirror.unheard(of.as_ref(), 69_000));
         assert!(mirror.snapshot().is_some());
         mirror.heard(of.as_ref());
@@ -682,13 +693,13 @@ mod tests {
         assert!(!mirror.unheard(of.as_ref(), 70_000));
         at(130_000);
         assert!(mirror.unheard(of.as_ref(), 70_000));
-        // A backup is called for once; it asks the server.
+        // One backup is triggered, and it queries the server.
         assert_eq!(mirror.wait(), Some(500));
         assert!(mirror.snapshot().is_none());
         assert!(mirror.unheard(of.as_ref(), 70_000) && mirror.unheard(None, 60_000));
         assert_eq!((mirror.wait(), mirror.mark().1), (None, false));
         assert_eq!(mirror.has(&kind().object(Some("shop"), "b")), None);
-        // All of it is heard again: that is to be proved.
+        // Once everything responds again, another backup is triggered.
         mirror.heard(of.as_ref());
         assert_eq!(mirror.wait(), None);
         mirror.heard(None);

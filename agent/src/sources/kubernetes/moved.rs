@@ -1,5 +1,5 @@
-//! An object in another namespace: whatever stands for the old one by its name moves with it. What may be it, or
-//! only a word that is alike, stays, and is told. Pure.
+//! Rewrites namespace references in an object that is restored to another namespace. Definite
+//! references are rewritten. Ambiguous ones are left unchanged and reported.
 
 use std::collections::BTreeMap;
 
@@ -16,33 +16,34 @@ use super::name::KindName;
 
 mod text;
 
-/// What `kubectl apply` compares the next one with: the whole object, as text.
+/// The annotation in which `kubectl apply` stores the whole object as text.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Helm's record of what it installed, packed.
+/// The type of the Secret that holds Helm's compressed release record.
 const HELM: &str = "helm.sh/release.v1";
-/// Fields with lists of namespaces whose names do not end so.
+/// Fields that list namespaces, although their names do not end in "namespaces".
 const LISTS: [&str; 2] = ["matchNames", "namespaceNames"];
 
-/// Namespaces that become others.
+/// A mapping from old to new namespace names.
 type Names = BTreeMap<String, String>;
 
-/// Fields of which people are told.
+/// The fields to report after rewriting.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(crate) struct Told {
-    /// They may still name a namespace that was moved.
+    /// Fields that may still refer to a mapped namespace.
     pub(crate) left: Vec<String>,
-    /// They were moved for what they are called, and other things have namespaces, too: Vault, Temporal, a metric.
+    /// Fields that were rewritten because of their key. They may refer to another system's
+    /// namespaces, such as those of Vault, Temporal or metrics.
     pub(crate) by_key: Vec<String>,
 }
 
-/// Moves an object.
+/// Rewrites the namespace references in an object.
 pub(crate) fn namespaces(kind: &KindName, object: &mut Value, names: &Names) -> Told {
     let mut told = Told::default();
     if names.is_empty() {
         return told;
     }
     let is_helms = kind.is("", "Secret") && object["type"] == HELM;
-    // By themselves: they are in base64.
+    // Handle Secret data separately, because it is base64-encoded.
     let data = match kind.is("", "Secret") {
         true => object.as_object_mut().and_then(|object| object.remove("data")),
         false => None,
@@ -77,7 +78,7 @@ struct Walk<'a> {
 }
 
 impl Walk<'_> {
-    /// `key`: the name of the field that this is the value of, or one of the values.
+    /// Rewrites a value. `key` is the name of the field that contains it.
     fn value(&mut self, value: &mut Value, key: &str, path: &mut String) {
         match value {
             Value::String(_) => self.text(value, key, path),
@@ -86,7 +87,7 @@ impl Walk<'_> {
                 for (place, value) in values.iter_mut().enumerate() {
                     let length = path.len();
                     path.push_str(&format!("[{place}]"));
-                    // An option of a program, and its value after it.
+                    // Treat a command-line flag as the key of the argument that follows it.
                     let option = if before.starts_with('-') { &before } else { key };
                     let next = value.as_str().unwrap_or_default().to_owned();
                     self.value(value, option, path);
@@ -95,7 +96,8 @@ impl Walk<'_> {
                 }
             }
             Value::Object(fields) => {
-                // A requirement of a selector, and a variable of a container.
+                // Selector requirements and environment variables have their key in a sibling
+                // field.
                 let text = |field: &str| {
                     let text = fields.get(field).and_then(Value::as_str);
                     text.unwrap_or_default().to_owned()
@@ -120,7 +122,7 @@ impl Walk<'_> {
         }
     }
 
-    /// Whether a value there is the name of a namespace, or several.
+    /// Returns whether the field holds one or more namespace names.
     fn is_name(&self, key: &str, path: &str) -> bool {
         let of_itself = ["metadata.name", "metadata.labels.name"];
         let is_itself = || of_itself.iter().any(|field| path.ends_with(field));
@@ -131,8 +133,8 @@ impl Walk<'_> {
                 && (selects_namespaces(path) || self.kind.is("", "Namespace") && is_itself())
     }
 
-    /// Whether a name that is a whole value there, or one of a list, may be that of a namespace. Programs, workloads
-    /// and labels are often called like the namespace that they are in.
+    /// Returns whether a whole value or list element in this field may be a namespace name.
+    /// Programs, workloads and labels are often named after their namespace.
     fn may_be_name(&self, key: &str, path: &str) -> bool {
         let is_label = path.contains("abels.") || path.contains("elector.");
         let is_free = || {
@@ -145,13 +147,13 @@ impl Walk<'_> {
             || !is_label && !is_other_name(key) && is_free()
     }
 
-    /// Moves what is in a text for sure, and notes what may be.
+    /// Rewrites the definite references in a string and records the possible ones.
     fn text(&mut self, value: &mut Value, key: &str, path: &str) {
         let Some(text) = value.as_str() else { return };
         if key == LAST_APPLIED
             && let Ok(mut applied) = serde_json::from_str::<Value>(text)
         {
-            // Its fields are those of the object.
+            // The annotation has the same fields as the object.
             self.value(&mut applied, "", &mut String::new());
             *value = format!("{applied}\n").into();
             return;
@@ -193,7 +195,7 @@ fn note(fields: &mut Vec<String>, path: &str) {
     }
 }
 
-/// Whether a path leads to what chooses namespaces by their labels.
+/// Returns whether the path is inside a namespace selector.
 fn selects_namespaces(path: &str) -> bool {
     path.contains("amespaceSelector")
 }
@@ -208,7 +210,7 @@ mod tests {
     fn moved(kind: (&str, &str), mut object: Value) -> (Value, Vec<String>) {
         let names = BTreeMap::from([
             ("shop".to_owned(), "lab".to_owned()),
-            // Both ways at once: no name is moved twice.
+            // Swap two namespaces to check that no name is mapped twice.
             ("lab".to_owned(), "shop".to_owned()),
         ]);
         let told = namespaces(&KindName::new(kind.0, kind.1), &mut object, &names);
@@ -314,7 +316,7 @@ mod tests {
         ] {
             assert_eq!(moved((group, kind), object("shop")), (object("lab"), vec![]), "{kind}");
         }
-        // What nobody can be sure of is told.
+        // Ambiguous references are reported.
         let object = json!({"metadata": {"labels": {"team": "shop"}}, "namespaceSelector": {"matchLabels":
             {"team": "shop"}}, "args": ["-n", "shop"], "env": [{"name": "PLACE", "value": "shop"}]});
         let told = ["args[1]", "env[0].value", "namespaceSelector.matchLabels.team"];
@@ -349,7 +351,7 @@ mod tests {
     #[test]
     fn kubernetes_certificates_for_a_moved_namespace_are_told() {
         for (address, expected) in [("db.shop.svc", 1), ("shop.example.com", 0)] {
-            // As it stands in the certificate, between a length and what comes next.
+            // In a certificate, the name is between a length prefix and the next field.
             let inner = STANDARD.encode([b"\x30\x82", address.as_bytes(), b"0\xff"].concat());
             let text = format!("{CERTIFICATE}\n{inner}\n-----END CERTIFICATE-----\n");
             let secret =

@@ -1,14 +1,15 @@
-//! The names of Kubernetes objects as items: `group/Kind/namespace/name`, or `group/Kind/name`
-//! for what has no namespace; the core group is written `core`. The version is not part of it, so
-//! that an upgrade of the cluster, which serves the same object in another version, does not make
-//! another item of it (decision 0016). Pure.
+//! Item paths of Kubernetes objects: `group/Kind/namespace/name`, or `group/Kind/name` for
+//! cluster-scoped objects.
+//!
+//! The core group is written `core`. The API version is omitted, so that an object remains the same
+//! item when a cluster upgrade serves it in another version (decision 0016).
 
 use std::fmt;
 
-/// How the core group, whose name is empty, is written.
+/// The spelling of the core group, whose real name is empty.
 const CORE: &str = "core";
 
-/// A kind of objects, without a version.
+/// An API group and kind, without a version.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct KindName {
     /// API group; empty for the core group.
@@ -18,14 +19,14 @@ pub struct KindName {
 }
 
 impl KindName {
-    /// A kind of a group; the core group is empty or `core`.
+    /// Creates a kind name. The core group can be given as an empty string or `core`.
     #[must_use]
     pub fn new(group: &str, kind: &str) -> Self {
         let group = if group == CORE { "" } else { group };
         Self { group: group.to_owned(), kind: kind.to_owned() }
     }
 
-    /// Whether it is this kind of this group.
+    /// Returns whether this is the given group and kind.
     #[must_use]
     pub fn is(&self, group: &str, kind: &str) -> bool {
         self.group == group && self.kind == kind
@@ -39,19 +40,17 @@ impl fmt::Display for KindName {
     }
 }
 
-/// One object of a cluster.
+/// The identity of an object within a cluster.
 #[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub struct ObjectName {
-    /// Its kind.
     pub kind: KindName,
-    /// Its namespace, if it lives in one.
+    /// `None` for a cluster-scoped object.
     pub namespace: Option<String>,
-    /// Its name.
     pub name: String,
 }
 
 impl ObjectName {
-    /// Reads an item's path. `None` when it is no object's.
+    /// Parses an item path. Returns `None` if it is not an object path.
     #[must_use]
     pub fn parse(path: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(path).ok()?;
@@ -72,13 +71,13 @@ impl ObjectName {
         })
     }
 
-    /// The name for the URL of a request, which writes it as URLs want it.
+    /// Returns the name for use in a request URL. The request builder percent-encodes it.
     #[must_use]
     pub fn in_url(&self) -> String {
         self.name.clone()
     }
 
-    /// The item's path.
+    /// Returns the item path.
     #[must_use]
     pub fn path(&self) -> Vec<u8> {
         self.to_string().into_bytes()
@@ -94,8 +93,8 @@ impl fmt::Display for ObjectName {
     }
 }
 
-/// Whether a text can be part of a path of the API, by the server's rule for names of any kind
-/// (`IsValidPathSegmentName`); roles and bindings have no other.
+/// Returns whether a string is a valid API path segment (`IsValidPathSegmentName`). This is the
+/// only rule for the names of roles and bindings.
 fn is_part(text: &str) -> bool {
     !text.is_empty() && text != "." && text != ".." && !text.contains(['/', '%'])
 }
@@ -134,7 +133,7 @@ mod tests {
             assert_eq!(ObjectName::parse(bad.as_bytes()), None, "{bad}");
         }
         assert_eq!(ObjectName::parse(b"core/Secret/\xff/db"), None);
-        // As tools name the bindings of guests.
+        // Some tools name bindings for guest users like this.
         let guest = "rbac.authorization.k8s.io/RoleBinding/shop/ann x#EXT#@corp?".as_bytes();
         let guest = ObjectName::parse(guest).unwrap();
         let request = ::kube::api::Request::new("/roles");

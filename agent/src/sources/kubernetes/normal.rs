@@ -1,5 +1,5 @@
-//! The normal form of an object: without what the server sets, so that an object nobody changed is
-//! the same bytes whenever it is read, from whichever server. Pure.
+//! Normalizes objects by removing server-set fields, so that an unchanged object always has the
+//! same bytes, regardless of when or from which server it is read.
 
 use serde_json::{Map, Value};
 use zeroize::Zeroizing;
@@ -7,7 +7,7 @@ use zeroize::Zeroizing;
 use super::name::KindName;
 use super::volume_snapshot;
 
-/// Set by the server in every object's metadata.
+/// Metadata fields that the server sets.
 const METADATA: [&str; 8] = [
     "managedFields",
     "resourceVersion",
@@ -18,11 +18,11 @@ const METADATA: [&str; 8] = [
     "deletionTimestamp",
     "deletionGracePeriodSeconds",
 ];
-/// What the job controller puts on a Job and its pods, to tell them from others': the Job's UID, and its name.
+/// Labels that the Job controller sets on a Job and its Pods: the Job's UID and its name.
 const JOB_UIDS: [&str; 2] = ["controller-uid", "batch.kubernetes.io/controller-uid"];
 const JOB_NAMES: [&str; 2] = ["job-name", "batch.kubernetes.io/job-name"];
 
-/// What the controller of volumes notes of a claim and a volume that belong together, and on the way there.
+/// Annotations that the volume controller sets while binding a PVC to a volume.
 const BOUND: [&str; 5] = [
     "pv.kubernetes.io/bind-completed",
     "pv.kubernetes.io/bound-by-controller",
@@ -31,7 +31,7 @@ const BOUND: [&str; 5] = [
     "volume.beta.kubernetes.io/storage-provisioner",
 ];
 
-/// Takes out of an object what the server sets. `keep_status` keeps `status`.
+/// Removes server-set fields from an object. `status` is kept if `keep_status` is set.
 pub(crate) fn normalise(kind: &KindName, object: &mut Value, keep_status: bool) {
     let Some(object) = object.as_object_mut() else { return };
     if !keep_status {
@@ -41,9 +41,9 @@ pub(crate) fn normalise(kind: &KindName, object: &mut Value, keep_status: bool) 
         for field in METADATA {
             metadata.remove(field);
         }
-        // Who leads writes the time here every few seconds.
+        // The leader updates this annotation every few seconds.
         remove_from(metadata, "annotations", &["control-plane.alpha.kubernetes.io/leader"]);
-        // A uid names an owner only as long as it lives; kind and name find it again.
+        // An owner's UID changes when it is recreated, but its kind and name still identify it.
         let owners = metadata.get_mut("ownerReferences").and_then(Value::as_array_mut);
         for owner in owners.into_iter().flatten().filter_map(Value::as_object_mut) {
             owner.remove("uid");
@@ -62,12 +62,12 @@ pub(crate) fn normalise(kind: &KindName, object: &mut Value, keep_status: bool) 
         remove_from(object, "spec", &["finalizers"]);
     }
     if kind.is("", "ConfigMap") && name_is(object, "kube-root-ca.crt") {
-        // By which its pods trust this cluster's servers, and no other's.
+        // The CA certificate is specific to this cluster.
         remove_from(object, "data", &["ca.crt"]);
     }
     if kind.is("", "PersistentVolume") {
-        // A volume whose claim has another uid is taken for released, and may be deleted with all that is
-        // on it; one whose claim has none waits for the claim of that name.
+        // A volume whose `claimRef` has a different UID is considered released, and may be deleted
+        // with its data. Without a UID, it waits for the PVC of that name.
         if let Some(spec) = object.get_mut("spec").and_then(Value::as_object_mut) {
             remove_from(spec, "claimRef", &["uid", "resourceVersion"]);
         }
@@ -76,7 +76,7 @@ pub(crate) fn normalise(kind: &KindName, object: &mut Value, keep_status: bool) 
     if kind.is("rbac.authorization.k8s.io", "ClusterRole")
         && object.get("aggregationRule").is_some_and(Value::is_object)
     {
-        // The cluster puts them together of other roles.
+        // The cluster aggregates these rules from other roles.
         object.remove("rules");
     }
     if kind.is("", "Pod") {
@@ -91,7 +91,8 @@ fn name_is(object: &Map<String, Value>, name: &str) -> bool {
     object.get("metadata").is_some_and(|metadata| metadata["name"] == name)
 }
 
-/// The selector of a Job is made by the server, of its uid, unless somebody chose one.
+/// Removes a Job's selector and labels, which the server generates from its UID unless
+/// `manualSelector` is set.
 fn normalise_job(object: &mut Map<String, Value>) {
     let chosen = object.get("spec").and_then(|spec| spec.get("manualSelector"));
     if chosen.and_then(Value::as_bool) == Some(true) {
@@ -101,7 +102,7 @@ fn normalise_job(object: &mut Map<String, Value>) {
     let remove_labels = |metadata: &mut Map<String, Value>| {
         remove_from(metadata, "labels", &JOB_UIDS);
         for label in JOB_NAMES {
-            // With another name in it, it is somebody's own.
+            // A label with a different value was set by a user.
             if metadata.get("labels").map(|labels| &labels[label]) == name.as_ref() {
                 remove_from(metadata, "labels", &[label]);
             }
@@ -118,7 +119,7 @@ fn normalise_job(object: &mut Map<String, Value>) {
     }
 }
 
-/// Removes keys from a map within a map; the inner one goes when it is empty then.
+/// Removes keys from a nested map, and removes that map if it becomes empty.
 fn remove_from(outer: &mut Map<String, Value>, inner: &str, keys: &[&str]) {
     let Some(map) = outer.get_mut(inner).and_then(Value::as_object_mut) else { return };
     let mut removed = false;
@@ -130,17 +131,17 @@ fn remove_from(outer: &mut Map<String, Value>, inner: &str, keys: &[&str]) {
     }
 }
 
-/// The bytes of an object: JSON with sorted keys and no spaces.
+/// Encodes an object as compact JSON with sorted keys.
 #[must_use]
 pub(crate) fn encode(object: &Value) -> Zeroizing<Vec<u8>> {
-    // Room from the beginning, so that no copy of a secret is left behind by growing.
+    // Allocate the exact size up front, so that reallocation leaves no copy of a secret in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(encoded_bytes(object)));
     write(object, &mut bytes);
     bytes
 }
 
-/// Texts without anything to escape are most of a cluster's bytes, and are copied: the library looks at each
-/// byte by itself, which took a twentieth of a whole list.
+/// Writes JSON. Strings that need no escaping, which are most of a cluster's bytes, are copied
+/// directly. The byte-by-byte loop in `serde_json` took 5% of a full listing.
 fn write(value: &Value, out: &mut Vec<u8>) {
     match value {
         Value::String(text) => write_text(text, out),
@@ -177,21 +178,21 @@ fn write_text(text: &str, out: &mut Vec<u8>) {
 }
 
 fn write_by_library(value: &(impl serde::Serialize + ?Sized), out: &mut Vec<u8>) {
-    // Texts and numbers, into memory: it cannot fail.
+    // Writing a scalar to memory cannot fail.
     let _ = serde_json::to_writer(out, value);
 }
 
-/// Whether a text stands in JSON as it is.
+/// Returns whether a string needs no JSON escaping.
 fn is_plain(text: &str) -> bool {
     let is_escaped = |byte: &u8| *byte < 32 || *byte == b'"' || *byte == b'\\';
-    // No end before that of a piece: the compiler looks at sixteen bytes at once.
+    // Avoid an early exit within a chunk, so that the compiler can vectorize the loop.
     let is_plain = |piece: &[u8]| !piece.iter().fold(false, |any, byte| any | is_escaped(byte));
     text.as_bytes().chunks(256).all(is_plain)
 }
 
-/// How long an object's JSON is, without writing it.
+/// Computes the length of a value's JSON encoding without writing it.
 fn encoded_bytes(value: &Value) -> usize {
-    // Brackets, and a comma after all but the last.
+    // Two brackets, and commas between the elements.
     let around = |count: usize| 2 + count.saturating_sub(1);
     match value {
         Value::Null | Value::Bool(true) => 4,
@@ -209,15 +210,15 @@ fn encoded_bytes(value: &Value) -> usize {
     }
 }
 
-/// The same of a text, with its quotes. RFC 8259 has a short escape for some control characters and
-/// `\u00XX`, five bytes more, for the others.
+/// Computes the encoded length of a string, including its quotes. RFC 8259 has short escapes for
+/// some control characters, and `\u00XX` (five extra bytes) for the rest.
 fn text_bytes(text: &str) -> usize {
     if is_plain(text) {
         return 2 + text.len();
     }
     let escaped = |byte: u8| byte < 32 || byte == b'"' || byte == b'\\';
     let long = |byte: u8| byte < 32 && !(8..=13).contains(&byte) || byte == 11;
-    // Sums in a byte: the compiler counts sixteen at once, and this is most of what is listed.
+    // Sum in a `u8` so that the compiler can vectorize this hot loop.
     let count = |bytes: &[u8], is: fn(u8) -> bool| {
         usize::from(bytes.iter().map(|byte| u8::from(is(*byte))).sum::<u8>())
     };

@@ -1,5 +1,5 @@
-//! In which order objects are made: what others need first, owners before what they own, what
-//! guards the API last. Pure.
+//! Computes the restore order of objects: dependencies first, owners before their dependents, and
+//! admission control last.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -10,24 +10,24 @@ use super::name::{KindName, ObjectName};
 /// The phases of a restore, in order.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Phase {
-    /// Namespaces.
     Namespaces,
-    /// Definitions of kinds; their objects wait until they are served.
+    /// CRDs. Their custom resources wait until the kinds are served.
     Definitions,
-    /// What others name: Secrets, ConfigMaps, classes, volumes, ranges of addresses. They do not wait for their owners: a program
-    /// that finds its object without its Secret makes a new one, with another password.
+    /// Objects that others reference: Secrets, ConfigMaps, classes, volumes and address ranges.
+    /// They do not wait for their owners, because a Kubernetes operator that finds its Secret
+    /// missing generates a new password.
     Contents,
-    /// Accounts and their rights.
+    /// ServiceAccounts and RBAC objects.
     Rights,
-    /// The rest of the built-in kinds.
+    /// The remaining built-in kinds.
     Rest,
-    /// Objects of defined kinds. What other sources import will come before them.
+    /// Custom resources. Imports by other sources will precede this phase.
     Custom,
-    /// What could refuse or redirect requests of this restore.
+    /// Objects that could reject or redirect the restore's own requests.
     Guards,
 }
 
-/// The phase of a kind; `custom`: whether a definition brings it.
+/// Returns the phase of a kind. `custom` is whether a CRD defines it.
 #[must_use]
 pub(crate) fn phase(kind: &KindName, custom: bool) -> Phase {
     match (kind.group.as_str(), kind.kind.as_str()) {
@@ -52,29 +52,29 @@ pub(crate) fn phase(kind: &KindName, custom: bool) -> Phase {
     }
 }
 
-/// The place of a kind within its phase: webhooks and policies may refuse other guards.
+/// Returns a kind's position within its phase. Admission webhooks and policies come last, because
+/// they may reject other objects of that phase.
 fn step(kind: &KindName) -> usize {
     usize::from(kind.group == "admissionregistration.k8s.io")
 }
 
-/// What ordering needs to know of an object.
+/// The facts about an object that determine its order.
 #[derive(Debug, Clone)]
 pub(crate) struct Ordered {
-    /// Its name.
     pub name: ObjectName,
-    /// Its kind's phase.
     pub phase: Phase,
-    /// What has to be there before it, as [`owners`] says.
+    /// The objects that must exist first, as returned by [`owners`].
     pub owners: Vec<ObjectName>,
 }
 
-/// Whether objects of a phase are made before their owners, and these are named later.
+/// Returns whether a phase's objects are created before their owners, with the owner references
+/// added later.
 fn is_before_owners(phase: Phase) -> bool {
     phase <= Phase::Contents
 }
 
-/// The owners that an object names. Each is there twice: owners live in the same namespace, or in
-/// none. The Secret of a token belongs to its account: without that one the cluster deletes it.
+/// Returns an object's owners. Each is listed twice, as namespaced and as cluster-scoped. A token
+/// Secret also depends on its ServiceAccount, without which the cluster deletes it.
 #[must_use]
 pub(crate) fn owners(name: &ObjectName, object: &Value) -> Vec<ObjectName> {
     let mut owners = Vec::new();
@@ -95,7 +95,7 @@ pub(crate) fn owners(name: &ObjectName, object: &Value) -> Vec<ObjectName> {
     owners
 }
 
-/// The service account whose token a Secret is for.
+/// Returns the ServiceAccount of a token Secret.
 #[must_use]
 pub(crate) fn account_of(name: &ObjectName, object: &Value) -> Option<ObjectName> {
     if !name.kind.is("", "Secret") || object["type"] != "kubernetes.io/service-account-token" {
@@ -110,7 +110,7 @@ pub(crate) fn account_of(name: &ObjectName, object: &Value) -> Option<ObjectName
     })
 }
 
-/// Puts objects, by their places in the list, into waves: each begins when the one before is done.
+/// Groups object indexes into waves. Each wave starts after the previous one completes.
 #[must_use]
 pub(crate) fn waves(objects: &[Ordered]) -> Vec<(Phase, Vec<usize>)> {
     let places: HashMap<&ObjectName, usize> =
@@ -137,13 +137,13 @@ fn rank(
         return known;
     }
     let mut own = (objects[place].phase, step(&objects[place].name.kind));
-    // Owners that own each other in a circle are nobody's; they are made in any order.
+    // Objects with cyclic ownership are created in any order.
     if depth > objects.len().min(64) {
         return own;
     }
     let is_early = is_before_owners(own.0);
     for owner in objects[place].owners.iter().filter_map(|owner| places.get(owner)) {
-        // The Secret of a token is deleted where its account is not there.
+        // A token Secret is deleted if its ServiceAccount does not exist.
         let is_account = objects[*owner].name.kind.is("", "ServiceAccount");
         let is_waited_for = !is_early || is_account || objects[*owner].phase <= own.0;
         if *owner != place && is_waited_for {
@@ -179,7 +179,7 @@ mod tests {
             ordered("apps/ReplicaSet/shop/r", false, &["apps/Deployment/shop/d"]),
             ordered("apps/Deployment/shop/d", false, &[]),
             ordered("example.com/App/shop/a", true, &[]),
-            // Owned by what comes in a later phase, and does not wait for it.
+            // This Secret's owner is in a later phase, and the Secret does not wait for it.
             ordered("core/Secret/shop/of-app", false, &["example.com/App/shop/a"]),
             ordered("rbac.authorization.k8s.io/Role/shop/r", false, &[]),
             ordered("core/Secret/shop/s", false, &["apps/Deployment/shop/not-restored"]),

@@ -1,4 +1,4 @@
-//! What sources of other kinds ask a cluster about an application: its few pods, and whether it has any custom resource.
+//! Pod and custom resource queries that other kinds of source use to inspect an application.
 
 use ::kube::api::{DeleteParams, ListParams, Request};
 use serde_json::Value;
@@ -7,7 +7,7 @@ use super::api::{Api, ApiFailure, Asked};
 use super::kinds::Kinds;
 
 impl Api {
-    /// Those with these labels.
+    /// Lists the Pods that match a label selector.
     pub(crate) async fn pods(
         &self,
         namespace: &str,
@@ -19,7 +19,8 @@ impl Api {
         Ok(serde_json::from_value(found["items"].take()).unwrap_or_default())
     }
 
-    /// Deletes them in one call and without a grace period, so that none that follows them finds one of them.
+    /// Deletes the matching Pods in one request with no grace period, so that no replacement Pod
+    /// can contact an old one.
     pub(crate) async fn delete_pods(
         &self,
         namespace: &str,
@@ -33,7 +34,7 @@ impl Api {
             .map(drop)
     }
 
-    /// Whether there is an object of any kind of this group.
+    /// Returns whether any object of any kind in the API group exists.
     pub(crate) async fn has_objects_of(&self, group: &str) -> Result<bool, ApiFailure> {
         let kinds = Kinds::discover(self).await?;
         for kind in kinds.listable().filter(|kind| kind.name.group == group) {

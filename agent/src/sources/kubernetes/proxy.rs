@@ -1,12 +1,13 @@
-//! Through which proxy a cluster is reached, by the rules of Go's programs, and with them of kubectl. Pure: the
-//! environment is handed in.
+//! Selects the proxy for a cluster by the same rules as Go programs such as `kubectl`. The caller
+//! supplies the environment.
 
 use ::kube::config::Kubeconfig;
 use http::Uri;
 use hyper_util::client::proxy::matcher::{Intercept, Matcher};
 
-/// The proxy that a kubeconfig names for a cluster, always; else that of the environment, where `NO_PROXY` does not
-/// exempt the server. What keeps it from being used is said without its address, which may hold a password.
+/// Returns the kubeconfig's proxy for the cluster if it has one, and otherwise the environment's
+/// proxy unless `NO_PROXY` exempts the server. Errors omit the proxy URL, which may contain a
+/// password.
 pub(super) fn of(
     server: &Uri,
     named: Option<&str>,
@@ -36,7 +37,7 @@ pub(super) fn of(
     })
 }
 
-/// Whether a server is reached without the environment's proxy.
+/// Returns whether the server bypasses the environment's proxy.
 fn is_exempt(server: &Uri, without: &str) -> bool {
     let Some(host) = server.host() else { return false };
     let host = host.trim_matches(['[', ']']).trim_end_matches('.').to_ascii_lowercase();
@@ -52,15 +53,15 @@ fn is_exempt(server: &Uri, without: &str) -> bool {
             return false;
         }
         let name = name.strip_prefix('*').filter(|rest| rest.starts_with('.')).unwrap_or(name);
-        // With a dot before it a name stands for those below it, and not for itself.
+        // A leading dot matches subdomains only, not the domain itself.
         let is_itself = name.strip_prefix('.').is_some_and(|rest| rest.eq_ignore_ascii_case(&host));
-        // Addresses, ranges, names and what is below them are the library's to compare.
+        // The library matches addresses, CIDR ranges, names and subdomains.
         let any = Matcher::builder().all("http://proxy").no(name).build();
         name == "*" || !is_itself && any.intercept(server).is_none()
     })
 }
 
-/// An entry without its port. Colons are in addresses, too.
+/// Splits the port from a `NO_PROXY` entry. IPv6 addresses also contain colons.
 fn split_port(entry: &str) -> (&str, Option<u16>) {
     match entry.rsplit_once(':') {
         Some((name, port)) if !name.contains(':') || name.ends_with(']') => match port.parse() {
@@ -71,7 +72,7 @@ fn split_port(entry: &str) -> (&str, Option<u16>) {
     }
 }
 
-/// The proxy that a kubeconfig names for one of its clusters.
+/// Returns the `proxy-url` of a cluster in the kubeconfig.
 pub(super) fn named<'f>(file: &'f Kubeconfig, cluster: &str) -> Option<&'f str> {
     let found = file.clusters.iter().find(|named| named.name == cluster)?;
     found.cluster.as_ref()?.proxy_url.as_deref()
@@ -102,7 +103,7 @@ mod tests {
             (server, None, &[("HTTPS_PROXY", "proxy.example:3128")], "http://proxy.example:3128/"),
             (server, None, &[("HTTP_PROXY", "http://other:1"), ("ALL_PROXY", "http://a:1")], ""),
             ("http://api.corp.example", None, &[proxy], ""),
-            // What the kubeconfig names is meant for this cluster.
+            // The kubeconfig's proxy takes precedence over `NO_PROXY`.
             (
                 server,
                 Some("socks5://u:p@jump:1080"),

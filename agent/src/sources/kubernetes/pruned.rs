@@ -1,18 +1,18 @@
-//! What an API server drops of an object that it gives out in another version than the one that it is stored in: the
-//! fields that the other version's schema does not have. Pure.
+//! Detects the fields that the API server prunes when it serves an object in a version whose schema
+//! lacks them.
 
 use serde_json::Value;
 
 const KEEPS_ANY: &str = "x-kubernetes-preserve-unknown-fields";
 
-/// The schema of a field, where there is one.
+/// Returns the schema of a field, if there is one.
 fn field<'s>(schema: &'s Value, name: &str) -> Option<&'s Value> {
     let more = schema.get("additionalProperties").filter(|more| **more != false);
     schema["properties"].get(name).or(more)
 }
 
-/// Whether objects of one schema may have what another one drops. `ignored`: fields that do not matter, of the object
-/// itself.
+/// Returns whether objects of schema `had` can have fields that schema `has` prunes. `ignored`
+/// lists top-level fields to skip.
 pub(crate) fn may_drop(had: &Value, has: &Value, ignored: &[&str]) -> bool {
     let keeps_any = has[KEEPS_ANY] == true;
     let is_dropped = |(name, had): (&String, &Value)| match field(has, name) {
@@ -27,7 +27,8 @@ pub(crate) fn may_drop(had: &Value, has: &Value, ignored: &[&str]) -> bool {
         || within("additionalProperties")
 }
 
-/// Whether an object of one schema has something that another one drops, and that was not added by itself.
+/// Returns whether an object of schema `had` has a field with a non-default value that schema `has`
+/// prunes.
 pub(crate) fn drops(value: &Value, had: &Value, has: &Value, ignored: &[&str]) -> bool {
     let is_dropped = |(name, value): (&String, &Value)| {
         let had = field(had, name).unwrap_or(&Value::Null);
@@ -47,7 +48,7 @@ pub(crate) fn drops(value: &Value, had: &Value, has: &Value, ignored: &[&str]) -
     }
 }
 
-/// Whether the server adds a field like this where nothing is said.
+/// Returns whether the value equals the default that the server would add.
 fn is_default(value: &Value, schema: &Value) -> bool {
     schema.get("default").is_some_and(|default| {
         let mut default = default.clone();
@@ -100,12 +101,12 @@ mod tests {
             (of(json!({"a": text()})), any(), json!({"a": "1"}), false, false),
             (any(), of(json!({"a": text()})), json!({"a": "1"}), true, false),
             (any(), of(json!({"a": text()})), json!({"b": {"c": 1}}), true, true),
-            // Added by the server, in a version that nobody wrote.
+            // The server added this default on read.
             (of(json!({"a": named})), of(json!({})), json!({"a": "d"}), true, false),
             (of(json!({"a": named})), of(json!({})), json!({"a": "1"}), true, true),
             (of(json!({"a": nested})), of(json!({})), json!({"a": {"b": "d"}}), true, false),
             (of(json!({"a": nested})), of(json!({})), json!({"a": {"b": "1"}}), true, true),
-            // Deeper.
+            // Nested fields.
             (
                 of(json!({"a": list(of(json!({"b": text()})))})),
                 of(json!({"a": list(of(json!({})))})),

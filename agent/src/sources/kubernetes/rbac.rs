@@ -1,5 +1,4 @@
-//! The rights that an account needs, by policy: the least that a backup, or a restore, can do with.
-//! Pure.
+//! Generates the least-privilege RBAC objects that a backup or restore needs for a given policy.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,20 +10,20 @@ use super::kinds::Kind;
 use super::secret::SecretPlace;
 use super::select::{Policy, may_match};
 
-/// What the account is to do.
+/// A ServiceAccount and the tasks that it must be allowed to perform.
 #[derive(Debug, Clone)]
 pub struct Account {
     /// Name of the role, its binding, and the service account.
     pub name: String,
     /// Namespace of the service account.
     pub namespace: String,
-    /// Whether it hears of changes, or lists only.
+    /// Whether it watches for changes in addition to listing.
     pub follows: bool,
-    /// Whether it restores, too.
+    /// Whether it also restores.
     pub restores: bool,
-    /// What it watches over, and may restore by itself.
+    /// The controllers that it monitors and may restore automatically.
     pub controllers: Vec<Controller>,
-    /// The Secret that holds its KEK, in this cluster.
+    /// The Secret in this cluster that holds the cluster key.
     pub store_secret: Option<SecretPlace>,
 }
 
@@ -32,10 +31,11 @@ const RIGHTS: &str = "rbac.authorization.k8s.io";
 const LISTS: [&str; 2] = ["get", "list"];
 const FOLLOWS: [&str; 3] = ["get", "list", "watch"];
 const WRITES: [&str; 4] = ["create", "delete", "patch", "update"];
-/// Who restores by itself deletes nothing.
+/// Verbs for automatic restores, which never delete.
 const OVERWRITES: [&str; 3] = ["create", "patch", "update"];
 
-/// The objects to apply: a service account, a role with exactly the kinds of the policy, a binding.
+/// Returns the objects to apply: a ServiceAccount, a role for exactly the policy's kinds, and a
+/// binding.
 #[must_use]
 pub fn rbac<'a>(
     policy: &Policy,
@@ -43,12 +43,12 @@ pub fn rbac<'a>(
     account: &Account,
 ) -> Vec<Value> {
     let mut groups: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    // Kinds that the agent restores by itself.
+    // Kinds that the agent restores automatically.
     let mut restored: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     let mut statuses: BTreeMap<&str, BTreeSet<String>> = BTreeMap::new();
     let keeps_status = |kind: &Kind| {
         let mut globs = policy.status.expanded();
-        // Kubernetes' own kinds find out by themselves how things are.
+        // Built-in kinds recompute their own status.
         let is_kept = kind.has_status && globs.any(|glob| may_match(glob, &kind.name));
         decide::is_defined(&kind.name) && (is_kept || kind.is_mixed)
     };
@@ -66,7 +66,7 @@ pub fn rbac<'a>(
         if is_restored(kind) && !account.restores {
             restored.entry(&kind.name.group).or_default().insert(&kind.plural);
         }
-        // What ran to its end says so by its status alone, of whatever kind it is.
+        // Any custom kind may record a finished run only in its status.
         let may_run = account.restores && kind.has_status && decide::is_defined(&kind.name);
         if may_run || (account.restores || is_restored(kind)) && keeps_status(kind) {
             let part = format!("{}/status", kind.plural);
@@ -77,7 +77,7 @@ pub fn rbac<'a>(
     let restores_core =
         |resource: &str| restored.get("").is_some_and(|core| core.contains(resource));
     let makes_pods = account.restores && takes("pods") || restores_core("pods");
-    // What restored objects are in, or on, comes with them.
+    // Restored objects also need their namespaces and volumes.
     let is_within = restored.iter().any(|(group, resources)| {
         let is_it = |kind: &&&Kind| kind.name.group == *group && resources.contains(&*kind.plural);
         kinds.iter().filter(is_it).any(|kind| kind.namespaced)
@@ -91,7 +91,8 @@ pub fn rbac<'a>(
     if account.restores {
         verbs.extend(WRITES);
     }
-    // Which cluster it is; a restore asks, too. The other names decide whether a pattern means a kind.
+    // `kube-system` identifies the cluster, for restores too. The other names decide whether a
+    // pattern means a kind.
     let mut namespaces = policy.looked_up_namespaces.clone();
     namespaces.insert("kube-system".to_owned());
     let mut rules = vec![json!({
@@ -104,7 +105,7 @@ pub fn rbac<'a>(
     rules.extend(restored.iter().map(|(group, resources)| {
         json!({ "apiGroups": [group], "resources": resources, "verbs": OVERWRITES })
     }));
-    // Where an object is deleted to be made anew, what it had made goes, too.
+    // Recreating an object also deletes the objects that it generated.
     let listed = kinds.iter().filter(|kind| account.restores && policy.lists(&kind.name));
     let makes = |kind: &&Kind| decide::makes(&kind.name).filter(|made| !policy.lists(made));
     let made: BTreeSet<_> = listed.filter_map(makes).collect();
@@ -116,19 +117,20 @@ pub fn rbac<'a>(
         json!({ "apiGroups": [group], "resources": resources, "verbs": ["update"] })
     }));
     if account.restores {
-        // While something is made anew, a Lease says what it had.
+        // While an object is being recreated, a Lease records its dependents.
         rules.push(json!({ "apiGroups": ["coordination.k8s.io"], "resources": ["leases"],
             "verbs": ["create", "delete", "list"] }));
     }
     if makes_pods {
-        // By this door a pod gets its containers for debugging.
+        // Ephemeral containers are added through this subresource.
         rules.push(json!({ "apiGroups": [""], "resources": ["pods/ephemeralcontainers"],
             "verbs": ["update"] }));
     }
     let owners: Vec<&&str> =
         if account.restores { groups.keys().collect() } else { restored.keys().collect() };
     if !owners.is_empty() {
-        // Some clusters let only those name an owner that waits for what it owns who may write its finalizers.
+        // Some clusters allow `blockOwnerDeletion` only to users who can update the owner's
+        // finalizers.
         rules.push(json!({ "apiGroups": owners, "resources": ["*/finalizers"],
             "verbs": ["update"] }));
     }
@@ -136,15 +138,15 @@ pub fn rbac<'a>(
         rules.push(json!({ "apiGroups": ["apps"], "resources": ["deployments", "statefulsets"],
             "verbs": FOLLOWS }));
         rules.push(json!({ "apiGroups": [""], "resources": ["pods"], "verbs": ["list"] }));
-        // Of two agents one restores.
+        // The Lease ensures that only one agent restores.
         rules.push(json!({ "apiGroups": ["coordination.k8s.io"], "resources": ["leases"],
             "resourceNames": [lease::NAME], "verbs": ["get", "update"] }));
-        // By its name nothing can be made that is not there yet.
+        // `create` cannot be restricted by resource name.
         rules.push(json!({ "apiGroups": ["coordination.k8s.io"], "resources": ["leases"],
             "verbs": ["create"] }));
     }
     if account.restores && groups.contains_key(RIGHTS) || restored.contains_key(RIGHTS) {
-        // The server lets nobody give rights that they do not have, but by these two verbs.
+        // Granting permissions that the account does not have requires these two verbs.
         rules.push(json!({
             "apiGroups": ["rbac.authorization.k8s.io"],
             "resources": ["clusterroles", "roles"], "verbs": ["bind", "escalate"],
@@ -157,7 +159,7 @@ pub fn rbac<'a>(
 }
 
 impl Account {
-    /// The service account itself.
+    /// Returns the ServiceAccount object.
     #[must_use]
     pub fn object(&self) -> Value {
         json!({ "apiVersion": "v1", "kind": "ServiceAccount",
@@ -168,7 +170,7 @@ impl Account {
         json!([{ "kind": "ServiceAccount", "name": self.name, "namespace": self.namespace }])
     }
 
-    /// A role in the whole cluster, and its binding to this account.
+    /// Returns a ClusterRole and its binding to this account.
     pub(crate) fn cluster_role(&self, name: &str, rules: &[Value]) -> [Value; 2] {
         let (version, metadata) = (format!("{RIGHTS}/v1"), json!({ "name": name }));
         [
@@ -179,7 +181,7 @@ impl Account {
         ]
     }
 
-    /// A role in one namespace, and its binding to this account.
+    /// Returns a namespaced Role and its binding to this account.
     pub(crate) fn role(&self, name: &str, namespace: &str, rules: &[Value]) -> [Value; 2] {
         let (version, metadata) =
             (format!("{RIGHTS}/v1"), json!({ "name": name, "namespace": namespace }));
@@ -191,14 +193,14 @@ impl Account {
         ]
     }
 
-    /// What lets it keep its KEK, where that is in a Secret.
+    /// Returns the RBAC objects for managing the cluster key, if it is stored in a Secret.
     #[must_use]
     pub fn for_store_secret(&self) -> Vec<Value> {
         let Some(secret) = &self.store_secret else { return Vec::new() };
         let rules = [
             json!({ "apiGroups": [""], "resources": ["secrets"], "resourceNames": [secret.name],
                 "verbs": ["get", "update"] }),
-            // By its name nothing can be made that is not there yet.
+            // `create` cannot be restricted by resource name.
             json!({ "apiGroups": [""], "resources": ["secrets"], "verbs": ["create"] }),
         ];
         self.role(&self.name, &secret.namespace, &rules).to_vec()
@@ -258,7 +260,7 @@ mod tests {
             ])
         );
         assert_eq!(made[2]["subjects"][0]["namespace"], "backup");
-        // What is made anew takes along what it had made.
+        // Recreating a Deployment also deletes its ReplicaSets.
         let include = Patterns::new(&["Deployment"]).unwrap();
         let workloads = Policy {
             selection: Selection { include, ..Selection::default() },
@@ -288,7 +290,7 @@ mod tests {
         }
         assert!(!made[1].to_string().contains("events"));
 
-        // What is kept of a status is written back by a right of its own.
+        // Restoring a status requires permission on the subresource.
         let status = Patterns::new(&["**"]).unwrap();
         let keeping = Policy { status, ..Policy::default() };
         let kinds_too = [&kinds[..], &[kind("example.com", "Boat", "boats")]].concat();
@@ -300,15 +302,15 @@ mod tests {
         let rules = made[1]["rules"].as_array().unwrap();
         assert_eq!(rules.iter().filter(|found| **found == rule).count(), 1);
         assert_eq!(made[1].to_string().matches("/status").count(), 1);
-        // So it is of runs that came to their end, whatever the policy says.
+        // Finished runs need that permission regardless of the policy.
         let made = rbac(&Policy::default(), kinds_too.iter(), &account(true));
         assert!(made[1]["rules"].as_array().unwrap().contains(&rule));
-        // And where a version takes it from whoever makes an object.
+        // So do kinds that lack the subresource in some version.
         let mixed = Kind { is_mixed: true, ..kinds_too[5].clone() };
         let made = rbac(&Policy::default(), [mixed].iter(), &account(true));
         assert!(made[1]["rules"].as_array().unwrap().contains(&rule));
 
-        // One that keeps its KEK in a Secret may do so with that one only.
+        // Access for the cluster key is limited to its Secret.
         let place = SecretPlace {
             connection: Connection::default(),
             namespace: "strongroom".to_owned(),
@@ -323,7 +325,7 @@ mod tests {
         assert_eq!(made[3]["metadata"]["namespace"], "strongroom");
         assert_eq!(made[3]["rules"][0]["resourceNames"], json!(["strongroom-store-secret"]));
 
-        // An agent that may restore a controller's objects, and nothing else.
+        // An agent that may restore only a controller's objects.
         let controller = Controller {
             name: "nv".to_owned(),
             workload: kinds[3].object(Some("nv"), "controller"),
@@ -342,14 +344,14 @@ mod tests {
         assert_eq!(writes[0]["resources"], json!(["configmaps"]));
         assert_eq!(rules.last().unwrap()["resources"], json!(["leases"]));
 
-        // What a vendor is known to need: of its own group all, of the others what is named.
+        // A vendor preset covers its whole API group, and only the named kinds of other groups.
         let known = vendor("neuvector", "nv").unwrap();
         let objects = Patterns::new(&known.objects).unwrap();
         let watching = Account {
             controllers: vec![Controller { objects, ..watching.controllers[0].clone() }],
             ..account(false)
         };
-        // They are in other namespaces, too, and these may be gone.
+        // The objects are also in other namespaces, which may have been deleted.
         let more = [
             kind("neuvector.com", "NvSecurityRule", "nvsecurityrules"),
             kind("", "Namespace", "namespaces"),

@@ -1,5 +1,5 @@
-//! A cluster as a target: objects are planned, kept where they are overwritten, written wave by wave, and
-//! compared one by one.
+//! The Kubernetes restore target. It plans each object, saves those it will overwrite, writes them
+//! in waves and compares each with the backup.
 
 mod added;
 mod anew;
@@ -52,18 +52,18 @@ pub(crate) use plan::PlannedObject;
 pub use reference::{ObjectReference, default_namespace};
 pub(crate) use safety::PointObjects;
 
-/// A cluster to restore into.
+/// A Kubernetes cluster to restore into.
 #[derive(Debug, Clone)]
 pub struct Cluster {
-    /// How it is reached.
     pub connection: Connection,
-    /// Namespaces that become others.
+    /// A mapping from namespaces in the backup to namespaces in the target.
     pub namespaces: BTreeMap<String, String>,
-    /// The name, in the kubeconfig, of the other cluster that the point may be restored into.
+    /// The kubeconfig name of the target cluster, which permits restoring into a cluster other than
+    /// the one backed up.
     pub into_cluster: Option<String>,
 }
 
-/// What to restore into which cluster, and how.
+/// The options of a Kubernetes restore.
 #[derive(Debug, Clone)]
 struct KubeOptions {
     connection: Connection,
@@ -102,7 +102,7 @@ impl Target for Cluster {
 }
 
 impl Cluster {
-    /// The sources of a point that were made of the cluster with this UID.
+    /// Returns the backup's sources that were read from the cluster with this UID.
     pub(crate) async fn sources_in(
         point: &OpenedPoint,
         uid: &str,
@@ -117,14 +117,14 @@ impl Cluster {
         Ok(found.map(|(place, _)| items[place].key.source.clone()).collect())
     }
 
-    /// Looks at the cluster and decides what to do with every chosen object. Changes nothing.
+    /// Inspects the cluster and plans an action for every selected object. Changes nothing.
     pub(crate) async fn objects<'p>(
         &self,
         point: &'p OpenedPoint,
         request: Request,
     ) -> Result<Objects<'p>, RestoreError> {
         let Request { mut choice, on_conflict, safety_directory } = request;
-        // Objects are in no directories: a pattern with `/` at its end means them, too.
+        // Objects are not in directories, so a pattern with a trailing `/` also matches them.
         choice.exclude = choice.exclude.of_anything();
         let options = KubeOptions {
             connection: self.connection.clone(),
@@ -138,7 +138,7 @@ impl Cluster {
     }
 }
 
-/// What a restore does in a cluster.
+/// A planned restore into a Kubernetes cluster.
 pub(crate) struct Objects<'p> {
     point: &'p OpenedPoint,
     pub(crate) plan: KubePlan,
@@ -211,7 +211,7 @@ impl Part for Objects<'_> {
     fn compare<'a>(&'a mut self, run: &'a Run<'_>) -> Step<'a, Report> {
         Box::pin(async move {
             run.progress.on(ProgressEvent::begin(Phase::Comparing));
-            // What was not written is not compared.
+            // There is nothing to compare if the plan was not applied.
             let Some(mut applied) = self.applied.take() else { return Ok(Report::default()) };
             let compared = apply::compare(&self.plan, &mut applied).await;
             Ok(applied.report(&self.plan, compared))
@@ -219,59 +219,51 @@ impl Part for Objects<'_> {
     }
 }
 
-/// Why a restore into a cluster did not begin.
+/// An error that prevents a Kubernetes restore from starting.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum KubeError {
-    /// The point could not be read.
+    /// The backup could not be read.
     #[error(transparent)]
     Point(#[from] PointError),
-    /// The cluster could not be asked.
+    /// A Kubernetes API request failed.
     #[error(transparent)]
     Api(#[from] ApiFailure),
-    /// No object was chosen.
     #[error("no object in the backup matches the selection")]
     NothingMatches,
-    /// A namespace was to become another, and nothing of it is restored.
     #[error(
         "--map-namespace maps the namespace {namespace}, but no selected object is in it; nothing was changed"
     )]
     NothingMoved {
-        /// Which.
         namespace: String,
     },
-    /// An object of the point cannot be read.
     #[error("item {index} of the backup is not a valid Kubernetes object")]
     NotAnObject {
-        /// Its place in the list.
+        /// The item's index in the manifest.
         index: usize,
     },
-    /// Two objects would become one.
     #[error(
         "two objects would both be restored as {path}: map their namespaces to different names, or select \
          one --source"
     )]
     Collision {
-        /// Which.
         path: String,
     },
-    /// The target is another cluster.
     #[error(
         "the kubeconfig points to cluster {name:?}, which is not the cluster that was backed up (its \
          kube-system UID is {found}, not {expected}); nothing was changed. Select another --context, or \
          pass --into-cluster {name} to restore into this cluster"
     )]
     OtherCluster {
-        /// UID in the point.
+        /// The `kube-system` UID in the backup.
         expected: String,
-        /// UID of the target.
+        /// The `kube-system` UID of the target.
         found: String,
         /// The target's name in the kubeconfig.
         name: String,
     },
-    /// The target is not the one that was named.
     #[error("--into-cluster is {expected:?}, but the kubeconfig points to cluster {found:?}")]
     OtherName {
-        /// What was said.
+        /// The value of `--into-cluster`.
         expected: String,
         /// The target's name in the kubeconfig.
         found: String,

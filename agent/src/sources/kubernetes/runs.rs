@@ -1,12 +1,12 @@
-//! Objects that are a run and no thing: an order that a controller carries out once, as a pipeline's or a database's
-//! restore. What such a one says of itself is all that keeps it from being carried out again. Pure.
+//! Detects finished runs: objects that a controller executes once, such as a pipeline run or a
+//! database restore. Only the status prevents such an object from running again.
 
 use serde_json::Value;
 
 use super::name::KindName;
 use super::{decide, made};
 
-/// What kinds of runs are called, at the end.
+/// Suffixes of the kind names of runs.
 const CALLED: [&str; 10] = [
     "Backup",
     "BackupSession",
@@ -19,9 +19,9 @@ const CALLED: [&str; 10] = [
     "Run",
     "Workflow",
 ];
-/// What kinds are called that make such ones again and again, at the beginning.
+/// Prefixes of kinds that create runs repeatedly.
 const AGAIN: [&str; 4] = ["Cron", "Recurring", "Scaled", "Scheduled"];
-/// Where a status says when all was done.
+/// Status fields that hold a completion time.
 const TIMES: [&str; 9] = [
     "completedAt",
     "completionTime",
@@ -33,10 +33,10 @@ const TIMES: [&str; 9] = [
     "stoppedAt",
     "terminationTime",
 ];
-/// Where a status says in one word how far it is; some have a part for it.
+/// Status fields that hold a phase, either directly or in a nested object.
 const WORDS: [&str; 6] =
     ["phase", "state", "applicationState", "jobDeploymentStatus", "jobStatus", "status"];
-/// Words after which nothing comes, in small letters.
+/// Terminal phases, in lowercase.
 const ENDS: [&str; 11] = [
     "canceled",
     "cancelled",
@@ -50,11 +50,14 @@ const ENDS: [&str; 11] = [
     "success",
     "successful",
 ];
-/// Conditions that say the same.
+/// Terminal condition types.
 const CONDITIONS: [&str; 5] = ["Complete", "Completed", "Failed", "Finished", "Succeeded"];
 
-/// Whether an object is a run that came to its end. Nobody knows all defined kinds, and what is there to stay may have
-/// succeeded or failed, too, as the installation of an operator: of three signs it takes two.
+/// Returns whether an object is a finished run.
+///
+/// Custom kinds are open-ended, and a long-lived object such as an operator installation can also
+/// succeed or fail. Two of three signals are therefore required: the kind name, a completion time
+/// and a terminal state.
 pub(crate) fn is_over(kind: &KindName, object: &Value) -> bool {
     let (spec, status) = (&object["spec"], &object["status"]);
     if !decide::is_defined(kind) || !status.is_object() {
@@ -74,7 +77,7 @@ fn says_end(status: &Value, is_timed: bool) -> bool {
     };
     let mut words = WORDS.iter().map(|field| &status[*field]);
     let ends = |condition: &Value| {
-        // Some say from the beginning that it has not succeeded.
+        // Some controllers set `Succeeded=False` from the start.
         let is_known = condition["status"] == "True"
             || is_timed && condition["type"] == "Succeeded" && condition["status"] == "False";
         is_known && CONDITIONS.iter().any(|end| condition["type"] == *end)
@@ -115,16 +118,16 @@ mod tests {
                 true,
             ),
             ("batch.volcano.sh/Job", json!({"state": {"phase": "Completed"}}), true),
-            // A kind that nobody knows.
+            // An unknown kind.
             ("example.com/Voyage", timed("completionTime", phase("Finished")), true),
-            // What is there to stay.
+            // Long-lived objects.
             ("example.com/Voyage", timed("completionTime", phase("Running")), false),
             ("operators.coreos.com/ClusterServiceVersion", phase("Succeeded"), false),
             ("cluster.x-k8s.io/Machine", phase("Failed"), false),
             ("ceph.rook.io/CephCluster", phase("Running"), false),
             ("cert-manager.io/Certificate", condition("Ready", "True"), false),
             ("argoproj.io/CronWorkflow", phase("Succeeded"), false),
-            // Kubernetes' own, of which only points of everything have any.
+            // Built-in kinds, which are backed up in a finished state only with `everything`.
             ("batch/Job", condition("Complete", "True"), true),
             ("batch/Job", condition("Suspended", "True"), false),
             ("/Pod", phase("Succeeded"), true),

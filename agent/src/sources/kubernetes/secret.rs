@@ -1,5 +1,5 @@
-//! A Secret that the agent keeps something of its own in, read and written whole: the server refuses what was
-//! changed meanwhile.
+//! Reads and updates a Kubernetes Secret in which the agent stores its own data, using optimistic
+//! concurrency.
 
 use std::collections::BTreeMap;
 use std::sync::{Mutex, PoisonError};
@@ -11,54 +11,54 @@ use k8s_openapi::api::core::v1::Secret;
 
 use super::api::{Api, ApiFailure, Asked, Connection};
 
-/// As long as a connection's credentials are believed to be those of its file.
+/// Maximum age of a client before its credentials are reloaded from the kubeconfig.
 const CONNECTED_MAX: Duration = Duration::from_secs(600);
-/// Others may write it too, but not all the time.
+/// Maximum number of update attempts under concurrent writes.
 const TRIES_MAX: usize = 8;
 
-/// What a Secret holds, by key.
+/// A Secret's data, by key.
 pub(crate) type Data = BTreeMap<String, ByteString>;
 
-/// Where a Secret is.
+/// The location of a Secret.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SecretPlace {
-    /// How its cluster is reached.
     pub connection: Connection,
-    /// Its namespace, which has to exist.
+    /// The namespace, which must exist.
     pub namespace: String,
-    /// Its name.
     pub name: String,
 }
 
-/// A Secret of the agent's own.
+/// A Secret that the agent owns.
 pub(crate) struct OwnSecret {
     connection: Connection,
-    /// And when it was connected.
+    /// The client with its creation time.
     api: Mutex<(Instant, Api)>,
     url: String,
     name: String,
 }
 
 impl OwnSecret {
-    /// Asks the server nothing yet.
+    /// Creates the client. Sends no request.
     pub(crate) async fn connect(place: &SecretPlace) -> Result<Self, ApiFailure> {
         Ok(Self::at(Api::connect_agent(&place.connection).await?, place))
     }
 
-    /// In a cluster that is connected already.
+    /// Uses an existing client.
     pub(crate) fn at(api: Api, place: &SecretPlace) -> Self {
         let url = format!("/api/v1/namespaces/{}/secrets", place.namespace);
         let (connection, api) = (place.connection.clone(), Mutex::new((Instant::now(), api)));
         Self { connection, api, url, name: place.name.clone() }
     }
 
-    /// Connected anew now and then: certificates and tokens of a kubeconfig are renewed in its file.
+    /// Returns the client, recreating it periodically because a kubeconfig's certificates and
+    /// tokens are rotated in place.
     async fn api(&self) -> Api {
         let (connected, api) = self.api.lock().unwrap_or_else(PoisonError::into_inner).clone();
         if connected.elapsed() < CONNECTED_MAX {
             return api;
         }
-        // While the file cannot be read, what was in it may still do; and keys do not follow it to another cluster.
+        // Keep the old client if the kubeconfig is unreadable, or if it now names another server,
+        // which must not receive the keys.
         let newer = Api::connect_agent(&self.connection).await.ok();
         let Some(newer) = newer.filter(|newer| newer.server() == api.server()) else { return api };
         let mut kept = self.api.lock().unwrap_or_else(PoisonError::into_inner);
@@ -79,13 +79,13 @@ impl OwnSecret {
         }
     }
 
-    /// What it holds; nothing where it is not there.
+    /// Returns the Secret's data, which is empty if the Secret does not exist.
     pub(crate) async fn read(&self) -> Result<Data, ApiFailure> {
         Ok(self.get().await?.and_then(|secret| secret.data).unwrap_or_default())
     }
 
-    /// Changes what it holds, and makes it where it is not there. `change` is asked again where somebody else was
-    /// faster, or an answer was lost: done twice it must do the same as once.
+    /// Updates the Secret, creating it if necessary. `change` must be idempotent, because it runs
+    /// again after a conflict or a lost response.
     pub(crate) async fn update(&self, change: impl Fn(&mut Data)) -> Result<(), ApiFailure> {
         let mut last =
             ApiFailure::Conflict("the Secret keeps being modified concurrently".to_owned());
@@ -120,7 +120,7 @@ impl OwnSecret {
                     let problem = "its namespace does not exist: create it first";
                     return Err(ApiFailure::Invalid(problem.to_owned()));
                 }
-                // There since it was not, changed, or gone.
+                // The Secret was created, modified or deleted concurrently.
                 Err(failure @ (ApiFailure::Conflict(_) | ApiFailure::NotFound)) => last = failure,
                 Err(failure) => return Err(failure),
             }

@@ -1,5 +1,5 @@
-//! Which objects a policy takes: by patterns over their names, and without what a cluster makes by
-//! itself. Pure; label selectors are the server's to apply.
+//! Selects the objects to back up by name patterns, excluding those that the cluster generates.
+//! Label selectors are applied by the API server.
 
 use std::collections::BTreeSet;
 
@@ -12,8 +12,8 @@ use super::name::{KindName, ObjectName};
 use crate::patterns::{Patterns, Selection};
 use crate::sources::Place;
 
-/// Kinds that say how a cluster is doing, or that its own programs write all the time. `*` stands
-/// for every kind of the group.
+/// Kinds that report cluster state or that cluster components rewrite constantly. `*` matches every
+/// kind in the group.
 const NOISE: [(&str, &str); 14] = [
     ("", "Event"),
     ("events.k8s.io", "Event"),
@@ -30,7 +30,8 @@ const NOISE: [(&str, &str); 14] = [
     ("custom.metrics.k8s.io", "*"),
     ("external.metrics.k8s.io", "*"),
 ];
-/// Which pod has which address, as network plugins note it. Put back, it gives away addresses that are taken.
+/// The IP address allocations of network plugins. Restoring them would hand out addresses that are
+/// in use.
 const ADDRESS_BOOKS: [(&str, &str); 8] = [
     ("crd.projectcalico.org", "BlockAffinity"),
     ("crd.projectcalico.org", "IPAMBlock"),
@@ -42,18 +43,18 @@ const ADDRESS_BOOKS: [(&str, &str); 8] = [
     ("cilium.io", "CiliumNode"),
 ];
 
-/// What a policy takes of a cluster.
+/// The rules that select which objects of a cluster are backed up.
 #[derive(Debug, Clone, Default)]
 pub struct Policy {
-    /// What to take, by name, and what to leave out.
+    /// Include and exclude patterns.
     pub selection: Selection,
-    /// Secrets and others whose content goes into the key bundle.
+    /// Objects whose content is stored in the key bundle.
     pub keys: Patterns,
-    /// Kinds and objects whose `status` is kept.
+    /// Kinds and objects whose `status` is backed up.
     pub status: Patterns,
-    /// A label selector as the API takes it; empty: all.
+    /// A label selector in API syntax. If empty, all objects match.
     pub labels: String,
-    /// Also what the cluster makes by itself.
+    /// Whether to include objects that the cluster generates.
     pub everything: bool,
     /// The controllers' patterns that the config sets explicitly, each with its key.
     pub controller_patterns: Vec<(&'static str, Patterns)>,
@@ -64,7 +65,7 @@ pub struct Policy {
 }
 
 impl Policy {
-    /// Whether objects of a kind can be among what is taken, so that it has to be listed.
+    /// Returns whether any object of the kind can be selected, so that the kind must be listed.
     #[must_use]
     pub fn lists(&self, kind: &KindName) -> bool {
         let include = &self.selection.include;
@@ -74,14 +75,14 @@ impl Policy {
             && (include.is_empty() || include.expanded().any(|glob| may_match(glob, kind)))
     }
 
-    /// The same of a kind as it is served. What a server only shows is taken where it is asked for.
+    /// Returns whether a served kind must be listed. Read-only views are listed only on request.
     #[must_use]
     pub fn lists_served(&self, kind: &Kind) -> bool {
         let is_named = || self.selection.include.expanded().any(|glob| names(glob, &kind.name));
         self.lists(&kind.name) && (!kind.is_view() || self.everything || is_named())
     }
 
-    /// Whether an object is taken, as the server gave it.
+    /// Returns whether an object, as returned by the server, is selected.
     #[must_use]
     pub fn takes(&self, name: &ObjectName, object: &Value) -> bool {
         self.selection.chooses(&name.path())
@@ -89,11 +90,11 @@ impl Policy {
             && (self.everything || !is_of_cluster(name, object) || self.asks_for(name))
     }
 
-    /// Which objects of a kind are listed. What controllers keep of a kind that people write, too, is left out
-    /// where it is: there is more of it than of all else.
+    /// Returns the list selector for a kind. Controller-managed endpoints are filtered on the
+    /// server, because they outnumber all other objects.
     pub(super) fn which(&self, kind: &KindName) -> Which {
         let is_wanted = || self.selection.include.expanded().any(|glob| names(glob, kind));
-        // Services say better which Endpoints are kept.
+        // Services identify generated Endpoints more reliably than the label does.
         let is_told = || kind.is("", "Endpoints") && self.lists(&KindName::new("", "Service"));
         let without = made::without_kept(kind);
         let without = without.filter(|_| !self.everything && !is_wanted() && !is_told());
@@ -102,7 +103,8 @@ impl Policy {
         Which::labelled(&labels.join(","))
     }
 
-    /// The Endpoints of a Service, by path, and whether they are left to the cluster, which makes them for it.
+    /// Returns the path of a Service's Endpoints, and whether they are excluded as
+    /// cluster-generated.
     pub(super) fn endpoints_of(
         &self,
         name: &ObjectName,
@@ -112,7 +114,7 @@ impl Policy {
         Some((endpoints.path(), is_made && !self.everything && !self.asks_for(&endpoints)))
     }
 
-    /// Whether a pattern that names its kind matches an object, and not only one that is for all kinds.
+    /// Returns whether an include pattern that explicitly names the object's kind matches it.
     fn asks_for(&self, name: &ObjectName) -> bool {
         let mut globs = self.selection.include.expanded();
         globs.any(|glob| {
@@ -120,7 +122,7 @@ impl Policy {
         })
     }
 
-    /// Where its content goes.
+    /// Returns how the object's content is stored.
     #[must_use]
     pub fn place(&self, name: &ObjectName) -> Place {
         if self.keys.matches(&name.path()) {
@@ -132,14 +134,14 @@ impl Policy {
         }
     }
 
-    /// Whether its `status` is kept.
+    /// Returns whether the object's `status` is backed up.
     #[must_use]
     pub fn keeps_status(&self, name: &ObjectName) -> bool {
         self.status.matches(&name.path())
     }
 }
 
-/// Whether an object only tells how the cluster is doing.
+/// Returns whether an object only reflects the cluster's runtime state.
 fn is_of_cluster(name: &ObjectName, object: &Value) -> bool {
     is_noise(&name.kind) || made::is_kept_by_cluster(name, object)
 }
@@ -150,12 +152,12 @@ fn is_noise(kind: &KindName) -> bool {
     NOISE.iter().any(is_it) || is_address_book(kind)
 }
 
-/// Whether a kind says which pod has which address.
+/// Returns whether a kind records Pod IP address allocations.
 pub(crate) fn is_address_book(kind: &KindName) -> bool {
     ADDRESS_BOOKS.iter().any(|(group, name)| kind.is(group, name))
 }
 
-/// Whether a pattern names this kind, and not just any.
+/// Returns whether a pattern names this kind explicitly, without wildcards.
 pub(crate) fn names(glob: &str, kind: &KindName) -> bool {
     let mut parts = glob.trim_start_matches("./").trim_matches('/').split('/');
     match (parts.next(), parts.next()) {
@@ -165,10 +167,11 @@ pub(crate) fn names(glob: &str, kind: &KindName) -> bool {
     }
 }
 
-/// Stands for every kind of a group, where a server cannot say which there are.
+/// A placeholder for all kinds of a group whose discovery is unavailable.
 pub(crate) const ANY_KIND: &str = "*";
 
-/// Whether a pattern can match any object of a kind. Doubt says yes: then the objects decide.
+/// Returns whether a pattern can match any object of a kind. If in doubt, returns `true` so that
+/// the objects are checked individually.
 pub(crate) fn may_match(glob: &str, kind: &KindName) -> bool {
     let anchored = glob.trim_start_matches("./");
     let trimmed = anchored.trim_start_matches('/').trim_end_matches('/');
@@ -178,11 +181,11 @@ pub(crate) fn may_match(glob: &str, kind: &KindName) -> bool {
     let mut parts = trimmed.split('/');
     match (parts.next(), parts.next()) {
         (Some(group), Some(of)) if !group.contains("**") => {
-            // What crosses parts says nothing of the kind, and all of the group.
+            // A `**` spans path components, so only the group constrains the match.
             let of = if of.contains("**") || kind.kind == ANY_KIND { "*" } else { of };
             matches(&format!("/{group}/{of}"))
         }
-        // Alone, it may name a group, a kind, a namespace or an object. Only kinds begin with a
+        // A single word can name a group, kind, namespace or object. Only kinds start with a
         // capital letter.
         (Some(name), None) if !anchored.starts_with('/') => {
             let is_kind = name.starts_with(|c: char| c.is_ascii_uppercase());
@@ -245,7 +248,7 @@ mod tests {
             ("apps/ControllerRevision/shop/vault-1", &of("apps/v1", "StatefulSet"), false),
             ("apps/ControllerRevision/shop/machine", &of("kubevirt.io/v1", "VirtualMachine"), true),
             ("apps/ReplicaSet/shop/web", &controlled, false),
-            // A Secret that an operator made is nothing that comes again by itself.
+            // A Secret that a Kubernetes operator created cannot be regenerated.
             ("core/Secret/shop/unseal", &controlled, true),
             ("apps/StatefulSet/shop/vault", &controlled, true),
             ("rbac.authorization.k8s.io/ClusterRole/view", &automatic, false),
@@ -299,8 +302,8 @@ mod tests {
             let of = policy.endpoints_of(&name(&format!("core/Service/shop/{path}")), &service);
             assert_eq!(of, Some((endpoints.path(), !expected)), "{path}");
         }
-        // The server leaves out what the cluster keeps, but for Endpoints where Services say that, and for who asks
-        // for some.
+        // The server filters out cluster-managed endpoints, unless Services identify them or a
+        // pattern requests them.
         let endpoints = KindName::new("", "Endpoints");
         let labelled = |exclude: &[&str]| {
             let selection =
@@ -352,7 +355,7 @@ mod tests {
             ("neuvector.com/**/x", "rbac.authorization.k8s.io", "ClusterRole", false),
             ("*.com/**", "neuvector.com", "NvSecurityRule", true),
             ("**", "apps", "Deployment", true),
-            // Of a group nothing else is known.
+            // Only the group is known.
             ("neuvector.com/NvSecurityRule/**", "neuvector.com", "*", true),
             ("neuvector.com/NvSecurityRule/**", "apps", "*", false),
             ("NvSecurityRule", "neuvector.com", "*", true),

@@ -1,5 +1,5 @@
-//! A Kubernetes cluster as a source. Listing brings the objects themselves, so what is read soon
-//! after is held in memory up to a bound, and read again from the server beyond it.
+//! The Kubernetes backup source. List responses contain whole objects, so these are cached in
+//! memory up to a limit for the read that follows. Objects beyond the limit are fetched again.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
 use std::io::ErrorKind;
@@ -27,77 +27,77 @@ use crate::sources::{
     Trouble, Troubles, Version, unmatched,
 };
 
-/// Objects are held between listing and sealing up to so many bytes.
+/// Maximum size of the objects cached between listing and encryption.
 pub(crate) const HELD_BYTES_MAX: usize = 32 << 20;
-/// More objects of a kind than this are listed again instead of asked for one by one.
+/// Maximum number of objects of a kind to fetch individually. The rest are listed again.
 const SINGLE_MAX: u64 = 32;
-/// After so many failures in a row the others of a kind are not asked for: each would take its minutes.
+/// Number of consecutive failures after which a kind's remaining objects are skipped, because each
+/// attempt can take minutes.
 const FAILED_MAX: u64 = 3;
-/// Nobody knows whether such a kind has objects.
+/// The reason reported for a kind whose list returns 404. Its objects are unknown.
 pub(crate) const NOT_FOUND: &str =
     "the API server advertises this kind but returns Not Found for it";
-/// A kind that was named when the backup began and is not served when it is listed.
+/// The reason reported for a kind that stopped being served between discovery and listing.
 pub(super) const WENT_AWAY: &str = "its CRD and objects were deleted during the backup";
 pub(super) const ANOTHER_VERSION: &str =
     "its served API version changed during the backup; the next backup uses the new version";
-/// An aggregated API whose server is down: nobody knows which objects it has.
+/// The reason reported for an unavailable aggregated API. Its objects are unknown.
 pub(crate) const SILENT: &str = "the API server for this group does not respond";
 
-/// A Kubernetes cluster.
+/// A source that reads a Kubernetes cluster.
 pub struct KubernetesSource {
     name: String,
     config: KubernetesConfig,
     api: Api,
     runtime: Handle,
     held: Mutex<Held>,
-    /// What watches tell, where a backup of changes is made.
+    /// The watch cache, in a backup that was triggered by changes.
     mirror: Option<Arc<Mirror>>,
-    /// Kinds that the last point holds.
+    /// The kinds in the previous backup.
     known: Vec<KindName>,
     /// The discovery data of the previous backup.
     previous_catalog: KindCatalog,
     /// The policy with its kinds resolved, once the cluster has been listed.
     resolved: OnceLock<Policy>,
     again: tokio::sync::Mutex<Again>,
-    /// Secrets that are keys because another source says so.
+    /// Paths of the Secrets that another source declares to be keys.
     keys: Vec<Vec<u8>>,
 }
 
-/// A kind whose objects are read again.
+/// The state of fetching one kind's uncached objects.
 #[derive(Default)]
 struct Again {
     kind: Option<KindName>,
-    /// How many were asked for.
+    /// Number of objects requested.
     asked: u64,
-    /// How many in a row the server failed at: the one behind this kind may be down.
+    /// Number of consecutive server errors. The kind's aggregated API server may be down.
     failed: u64,
     lister: Option<Lister>,
     page: BTreeMap<Vec<u8>, Zeroizing<Vec<u8>>>,
 }
 
-/// What a listing leaves for the reading after it.
+/// Data cached by a listing for the read that follows.
 #[derive(Default)]
 pub(super) struct Held {
     contents: HashMap<Vec<u8>, Zeroizing<Vec<u8>>>,
     bytes: usize,
     pub(super) kinds: Kinds,
     pub(super) definitions: Definitions,
-    /// Endpoints that the cluster makes for Services, by path.
+    /// Paths of the Endpoints that the cluster generates for Services.
     pub(super) left: HashSet<Vec<u8>>,
     /// See [`Inventory::used_excludes`].
     pub(super) used_excludes: BTreeSet<usize>,
-    /// Kinds of which objects were gone when they were read: how many, and whether the whole kind is.
+    /// For each kind, the number of objects that vanished before they were read, and whether the
+    /// whole kind did.
     gone: BTreeMap<KindName, (u64, bool)>,
-    /// Whether the server was listed, and not what watches told: that may be older.
+    /// Whether the listing came from the server. If so, the watch cache may be older and is not
+    /// used.
     is_of_server: bool,
 }
 
 impl KubernetesSource {
-    /// Reads the connection's files; the server is asked when the source is listed. Must be called
-    /// within a Tokio runtime, and off its async threads.
-    ///
-    /// # Errors
-    /// When the connection cannot be used.
+    /// Loads the connection settings. No request is sent until the source is listed. Must be called
+    /// within a Tokio runtime, but not on an async thread.
     pub(crate) fn open(
         name: &str,
         config: &KubernetesConfig,
@@ -124,7 +124,7 @@ impl KubernetesSource {
         })
     }
 
-    /// The same, with the objects at these paths among its keys.
+    /// Stores the objects at these paths in the key bundle.
     pub(crate) fn with_keys(self, keys: Vec<Vec<u8>>) -> Self {
         Self { keys, ..self }
     }
@@ -142,8 +142,8 @@ impl KubernetesSource {
         Ok(listing)
     }
 
-    /// An object that is not held: one alone is asked for, many of a kind are listed again, page by
-    /// page, beside the reading, which is in the order of names as lists are.
+    /// Fetches an uncached object. A few objects of a kind are fetched individually. For more, the
+    /// kind is listed again page by page, in step with the reads, which are also in name order.
     async fn read_again(&self, path: &[u8]) -> Result<Zeroizing<Vec<u8>>, ReadError> {
         let name = ObjectName::parse(path).ok_or(ReadError::Vanished)?;
         if self.with_held(|held| held.gone.get(&name.kind).is_some_and(|(_, whole)| *whole)) {
@@ -169,7 +169,8 @@ impl KubernetesSource {
         again: &mut Again,
     ) -> Result<Zeroizing<Vec<u8>>, ReadError> {
         again.asked += 1;
-        // A list has them in one version.
+        // A list returns only one version, so kinds with earlier stored versions are fetched
+        // individually.
         if again.asked <= SINGLE_MAX || !self.earlier(&name.kind).is_empty() {
             return self.read_one(path).await;
         }
@@ -179,7 +180,8 @@ impl KubernetesSource {
             again.lister = Some(Lister::of_contents(&self.api, &kind, which));
         }
         while !again.page.contains_key(path) {
-            // Beyond it: it is gone, or was made since.
+            // The list is already past this path, so the object was deleted or created in the
+            // meantime.
             if again.page.last_key_value().is_some_and(|(last, _)| last.as_slice() > path) {
                 return self.read_one(path).await;
             }
@@ -264,8 +266,9 @@ impl KubernetesSource {
         }
     }
 
-    /// Finds out, at objects of a kind that are gone, whether the kind went away with all of them: then none
-    /// of the others is asked for. Not at each: somebody may be deleting thousands.
+    /// Handles a missing object, and checks whether its whole kind was deleted, in which case the
+    /// rest are skipped. The check runs only occasionally, because thousands of objects may be
+    /// being deleted.
     async fn vanished(&self, kind: &Kind) -> ReadError {
         let count = self.with_held(|held| {
             let (count, _) = held.gone.entry(kind.name.clone()).or_default();
@@ -281,7 +284,7 @@ impl KubernetesSource {
             (is_there, kinds.still_serves(kind))
         });
         if matches!(served, Ok((true, false))) {
-            // In another version than before: the next backup asks for that one.
+            // The kind is now served in another version, which the next backup will use.
             return ReadError::Unreadable(ErrorKind::Other);
         }
         if matches!(served, Ok((false, _))) {
@@ -316,7 +319,7 @@ impl KubernetesSource {
 
 impl Held {
     pub(super) fn keep(&mut self, path: &[u8], bytes: Zeroizing<Vec<u8>>) {
-        // What is held of an earlier list is older than what is listed now, also where that has no room.
+        // Always drop the older cached copy, even if the new one does not fit.
         self.forget(path);
         if self.bytes + bytes.len() <= HELD_BYTES_MAX {
             self.bytes += bytes.len();
@@ -367,7 +370,7 @@ impl Source for KubernetesSource {
         self.resolved.get_or_init(|| inventory.policy.with_kinds(&catalog));
         inventory.listing.metadata = catalog.encode();
         self.note_dropped_kinds(&mut inventory);
-        // They may match what nobody could list.
+        // Patterns may match objects that could not be listed.
         if inventory.listing.unknown.is_empty() {
             let troubles = self.unmatched_filters(&inventory);
             inventory.listing.troubles.extend(troubles);
@@ -383,7 +386,7 @@ impl Source for KubernetesSource {
 
     fn read(&self, entry: &Entry) -> Result<Box<dyn Reading + '_>, ReadError> {
         if let Some(bytes) = self.with_held(|held| held.contents.remove(&entry.path)) {
-            // The bytes that the entry was listed with.
+            // These are the bytes from which the entry's version was computed.
             return Ok(Box::new(HeldBytes::new(bytes, End::of(entry.version))));
         }
         let mirror = self.mirror.as_ref().filter(|_| !self.with_held(|held| held.is_of_server));
@@ -397,14 +400,14 @@ impl Source for KubernetesSource {
     }
 }
 
-/// An object's bytes as they are kept.
+/// Encodes an object as it is stored in a backup.
 pub(crate) fn form(
     policy: &Policy,
     kind: &Kind,
     name: &ObjectName,
     mut object: Value,
 ) -> Zeroizing<Vec<u8>> {
-    // Objects of a list do not say what they are.
+    // List items omit `apiVersion` and `kind`.
     object["apiVersion"] = kind.api_version().into();
     object["kind"] = kind.name.kind.clone().into();
     let keeps_status = policy.keeps_status(name) || kind.says_status();
@@ -418,7 +421,7 @@ pub(crate) fn form(
     normal::encode(&object)
 }
 
-/// The kinds of these objects, by their names, which come sorted.
+/// Returns the distinct kinds in a sorted sequence of object paths.
 pub(crate) fn kinds_of<'a>(paths: impl Iterator<Item = &'a [u8]>) -> Vec<KindName> {
     let mut kinds: Vec<KindName> = Vec::new();
     let mut last: &[u8] = b"/";
@@ -434,14 +437,14 @@ pub(crate) fn kinds_of<'a>(paths: impl Iterator<Item = &'a [u8]>) -> Vec<KindNam
     kinds
 }
 
-/// The name of an object that the server gave.
+/// Returns the name of an object received from the server.
 pub(crate) fn name_of(kind: &Kind, object: &Value) -> Option<ObjectName> {
     let metadata = &object["metadata"];
     Some(kind.object(metadata["namespace"].as_str(), metadata["name"].as_str()?))
 }
 
-/// What an object's content is told by: its length and a part of its BLAKE3, which costs a tenth of a
-/// SHA-256 where a processor has no instructions for that.
+/// An object's length and truncated BLAKE3 hash. BLAKE3 is ten times faster than SHA-256 on CPUs
+/// without SHA instructions.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) struct Fingerprint {
     pub(super) bytes: u64,
@@ -452,7 +455,7 @@ impl Fingerprint {
     pub(super) fn of(bytes: &[u8]) -> Self {
         let mut hasher = blake3::Hasher::new();
         let digest = *hasher.update(bytes).finalize().as_bytes();
-        // It holds the end of what may be a secret.
+        // The hasher buffers the end of the input, which may be a secret.
         hasher.zeroize();
         let version = Version::new(std::array::from_fn(|place| digest[place]));
         Self { bytes: bytes.len() as u64, version }

@@ -1,5 +1,5 @@
-//! The lines in which two states of an object differ, and the application that it belongs to. Values of Secrets, and of
-//! objects that are kept among the keys, are never shown. Pure.
+//! Renders the differences between two versions of an object, and determines the application that
+//! it belongs to. The values of Secrets, and of objects stored in the key bundle, are never shown.
 
 use bundle::{Item, ItemKind};
 use serde_json::Value;
@@ -18,12 +18,12 @@ pub(super) static TELLING: Telling = Telling {
     home_reads: true,
 };
 
-/// What says nothing of a Secret's content. Annotations do: tools keep copies of whole objects there,
-/// some of them packed, and each in a place of its own.
+/// Fields that reveal nothing about a Secret's content. Annotations are hidden separately, because
+/// various tools store copies of whole objects in them, some compressed.
 pub(super) const SHOWN: [&str; 5] = ["apiVersion", "kind", "metadata", "type", "immutable"];
-/// A copy of all that is told anyway.
+/// This annotation duplicates the object, so its content is not shown.
 const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
-/// Where an object names its application, the widest first.
+/// Annotations and labels that name an object's application, broadest first.
 const APPS: [(&str, &str); 5] = [
     ("annotations", "meta.helm.sh/release-name"),
     ("labels", "app.kubernetes.io/instance"),
@@ -39,7 +39,7 @@ fn tell(Differing { item, contents, is_key }: &Differing) -> Told {
     else {
         return Told::noted(Likeness::Differs, HIDDEN);
     };
-    // Of a kind that is kept among the keys nobody knows where its secrets are.
+    // In a custom kind stored in the key bundle, any field may be secret.
     let open =
         if name.kind.is("", "Secret") { Some(&SHOWN[..]) } else { is_key.then(|| &SHOWN[..3]) };
     let has_other_managers = managers::take(&mut old) != managers::take(&mut new);
@@ -73,7 +73,7 @@ fn of_metadata(values: Values<'_>, is_secret: bool, lines: &mut Vec<String>) {
     }
 }
 
-/// Names the keys that differ, and nothing beneath them.
+/// Lists the keys that differ, without their values.
 fn hide(path: &str, values: Values<'_>, lines: &mut Vec<String>) {
     match fields_of(values) {
         Some(all) => all.into_iter().for_each(|(name, of)| hidden(&within(path, name), of, lines)),

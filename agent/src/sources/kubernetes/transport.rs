@@ -1,7 +1,10 @@
-//! The library's client over connections of our own, which differ from its own in three points: they
-//! send at once (its small requests wait 40 ms for an acknowledgement after each handshake), they ask the
-//! system for more than TLS asks them, and an answer, which may be a page of megabytes, comes into memory
-//! that the last one left.
+//! Builds a `kube` client on a custom transport.
+//!
+//! It differs from the default transport in three ways:
+//! - It sends immediately. By default, small requests wait 40 ms for an acknowledgment after each
+//!   handshake.
+//! - It reads from the socket in larger blocks than TLS requests.
+//! - It reuses the previous response's buffer, because a list page can be megabytes.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -29,31 +32,30 @@ use super::binary;
 const KEEPALIVE: Duration = Duration::from_secs(4);
 const KEEPALIVE_INTERVAL: Duration = Duration::from_secs(1);
 
-/// Connects when it is first asked, through a proxy if there is one; a connection, TLS included, is given up after
-/// `timeout`.
+/// Creates a client that connects on first use, through the proxy if there is one. `timeout` limits
+/// connection setup, including TLS.
 ///
-/// # Errors
-/// When certificates, credentials or headers of the configuration cannot be used.
+/// Fails if the configured certificates, credentials or headers are unusable.
 pub(super) fn client(
     mut config: ::kube::Config,
     proxy: Option<&Intercept>,
     timeout: Duration,
 ) -> Result<Client, ::kube::Error> {
     if let Some(token) = &config.auth_info.token {
-        // The library does not survive one that cannot be sent.
+        // Validate the token here, because `kube` panics on one that is not a valid header value.
         let token = token.expose_secret().trim().to_owned();
         bearer(&token).map_err(::kube::Error::Auth)?;
         config.auth_info.token = Some(token.into());
     }
     let mut tcp = HttpConnector::new();
     tcp.enforce_http(false);
-    // A server that loses its power says no goodbye, and a watch that hears nothing looks like one of a kind in
-    // which nothing happens.
+    // A server that loses power does not close its connections. Without keepalives, a dead watch
+    // would look like an idle one.
     tcp.set_keepalive(Some(KEEPALIVE));
     tcp.set_keepalive_interval(Some(KEEPALIVE_INTERVAL));
     tcp.set_keepalive_retries(Some(2));
     let tcp = ServiceBuilder::new()
-        // A proxy's connector wants an error that is one.
+        // The proxy connectors require an error type that implements `Error`.
         .map_err(io::Error::other::<BoxError>)
         .map_result(|connected: Result<TokioIo<TcpStream>, _>| {
             let stream = connected.map_err(BoxError::from)?.into_inner();
@@ -78,7 +80,7 @@ pub(super) fn client(
     }
 }
 
-/// What a token is sent as. People save it with the end of its line.
+/// Builds the `Authorization` header. The token is trimmed, because files often end with a newline.
 fn bearer(token: &str) -> Result<HeaderValue, AuthError> {
     let sent = HeaderValue::from_str(&format!("Bearer {}", token.trim()));
     let mut sent = sent.map_err(AuthError::InvalidBearerToken)?;
@@ -86,14 +88,15 @@ fn bearer(token: &str) -> Result<HeaderValue, AuthError> {
     Ok(sent)
 }
 
-/// A token that is renewed in a file.
+/// A bearer token that is rotated in a file.
 struct TokenFile {
     path: PathBuf,
     last: Mutex<HeaderValue>,
 }
 
 impl TokenFile {
-    /// The one that a user logs in with, which the library need not know of then.
+    /// Removes the token file from the user's settings, so that `kube` does not read it. Returns it
+    /// unless another credential takes precedence.
     fn take(user: &mut AuthInfo) -> Result<Option<Self>, AuthError> {
         let has_other = user.auth_provider.is_some()
             || user.token.is_some()
@@ -114,7 +117,7 @@ impl TokenFile {
         bearer(&token)
     }
 
-    /// As it is now, or as it was last where it cannot be read.
+    /// Returns the current token, or the last one if the file cannot be read.
     fn token(&self) -> HeaderValue {
         let mut last = self.last.lock().unwrap_or_else(PoisonError::into_inner);
         if let Ok(token) = Self::read(&self.path) {
@@ -132,7 +135,7 @@ fn tunnel<C>(proxy: &Intercept, connector: C) -> Tunnel<C> {
     }
 }
 
-/// A client over connections that lead to the server.
+/// Builds a client on the given connector.
 fn over<C>(
     connector: C,
     mut config: ::kube::Config,
@@ -163,10 +166,8 @@ where
     Ok(Client::new(service, config.default_namespace))
 }
 
-/// An answer as it came, in the memory of `room`.
-///
-/// # Errors
-/// What the server says where it refuses, and whatever kept it from answering.
+/// Sends a request and returns the response body, reusing `room` as the buffer. An error status is
+/// returned as an API error.
 pub(super) async fn request_bytes(
     client: &Client,
     request: http::Request<Vec<u8>>,
@@ -178,7 +179,7 @@ pub(super) async fn request_bytes(
     let mut body = response.into_body();
     let mut bytes = room;
     bytes.clear();
-    // As it comes: the connection reads on into the same memory.
+    // Copy each frame as it arrives, so that the connection can reuse its read buffer.
     while let Some(frame) = body.frame().await.transpose().map_err(|_| cut_off())? {
         bytes.extend_from_slice(frame.data_ref().map_or(&[], |data| data));
     }
@@ -187,7 +188,7 @@ pub(super) async fn request_bytes(
     }
     let (mut status, told) = refusal(&bytes, code.as_u16());
     if let Some(after) = after.or(told) {
-        // Who is throttled hears it only there.
+        // A throttled response may carry the delay only in the header.
         let details = status.details.get_or_insert_with(|| StatusDetails {
             name: String::new(),
             group: String::new(),
@@ -201,27 +202,28 @@ pub(super) async fn request_bytes(
     Err(::kube::Error::Api(Box::new(status)))
 }
 
-/// It answers, and not to the end. That may be so of one kind alone, whose server stands behind it.
+/// Returns the error for a truncated response. It is a server error, because it may affect only one
+/// aggregated API.
 fn cut_off() -> ::kube::Error {
     let status = Status::failure("the response was truncated", "").with_code(502);
     ::kube::Error::Api(Box::new(status))
 }
 
-/// What a server says where it refuses, in whichever form; for how many seconds it wants to be left alone
-/// where JSON does not say so.
+/// Parses an error response in protobuf, JSON or plain text. For protobuf, also returns the retry
+/// delay in seconds.
 fn refusal(answer: &[u8], code: u16) -> (Status, Option<u32>) {
     if let Ok((message, reason, after)) = binary::refusal(answer) {
         return (Status::failure(&message, &reason).with_code(code), Some(after));
     }
     let status = serde_json::from_slice(answer).unwrap_or_else(|_| {
-        // A proxy in front of the server answers in words of its own.
+        // A proxy in front of the server may respond in its own format.
         let words = String::from_utf8_lossy(answer);
         Status::failure(words.trim(), "not in the server's form").with_code(code)
     });
     (status, None)
 }
 
-/// How long the server wants to be left alone; the API server sends no dates (RFC 9110, 10.2.3).
+/// Parses `Retry-After` as seconds. The API server never sends the date form (RFC 9110, 10.2.3).
 fn retry_after_seconds(headers: &http::HeaderMap) -> Option<u32> {
     headers.get(http::header::RETRY_AFTER)?.to_str().ok()?.trim().parse().ok()
 }
@@ -233,7 +235,7 @@ mod tests {
 
     use super::*;
 
-    /// A proxy that lets one client through, and says what that asked it.
+    /// Runs a proxy for one client and returns everything that the client sent.
     async fn proxy(answers: TcpListener) -> String {
         let (mut client, _) = answers.accept().await.unwrap();
         let mut asked = Vec::new();
@@ -241,7 +243,7 @@ mod tests {
             asked.push(client.read_u8().await.unwrap());
         }
         client.write_all(b"HTTP/1.1 200 OK\r\n\r\n").await.unwrap();
-        // From here on it is the server that speaks.
+        // From here on, act as the API server.
         let told = asked.len();
         while asked.len() == told || !asked.ends_with(b"\r\n\r\n") {
             asked.push(client.read_u8().await.unwrap());
@@ -263,7 +265,7 @@ mod tests {
         let mut config = ::kube::Config::new(server);
         config.auth_info.token_file = token.path().to_str().map(str::to_owned);
         let client = client(config, found.as_ref(), Duration::from_secs(60)).unwrap();
-        // It is renewed there.
+        // Rotate the token in the file.
         std::fs::write(token.path(), "new\r\n").unwrap();
         let request = http::Request::get("/version").body(Vec::new()).unwrap();
         assert_eq!(request_bytes(&client, request, Vec::new()).await.unwrap(), b"ok");

@@ -1,10 +1,10 @@
-//! What can be wrong with the objects of a cluster.
+//! Issues specific to Kubernetes sources.
 
 use super::api::ApiFailure;
 use super::finding_kinds as finding;
 use crate::sources::{Details, Trouble};
 
-/// The agent's account lacks a right.
+/// The agent's ServiceAccount lacks an RBAC permission.
 pub(super) const FORBIDDEN: Trouble = Trouble::new(&Details {
     finding: &finding::FORBIDDEN,
     words: [
@@ -16,7 +16,7 @@ pub(super) const FORBIDDEN: Trouble = Trouble::new(&Details {
     unproved: Some("kinds forbidden"),
     is_there: true,
 });
-/// A kind went away while the cluster was read, and all objects of that kind with it.
+/// A kind and all of its objects were deleted during the backup.
 pub(super) const KIND_VANISHED: Trouble = Trouble::new(&Details {
     finding: &finding::KIND_VANISHED,
     words: [
@@ -53,7 +53,7 @@ pub(super) const KIND_EXCLUDED: Trouble = Trouble::new(&Details {
 
 pub(super) const ALL: [Trouble; 4] = [FORBIDDEN, KIND_VANISHED, API_UNAVAILABLE, KIND_EXCLUDED];
 
-/// Classifies the failure to list one kind while the API server itself answers.
+/// Classifies a failure to list one kind while the API server itself is reachable.
 pub(super) fn of_failure(failure: &ApiFailure) -> Trouble {
     match failure {
         ApiFailure::Forbidden { .. } => FORBIDDEN,

@@ -1,6 +1,7 @@
-//! Objects of a defined kind are read, and so come back, in the version that they are stored in. Read in another one
-//! they lack the fields that its schema does not have; and a webhook that converts them need not run, which in a
-//! cluster that is built anew it does not.
+//! Selects the storage version for reading, and thus restoring, custom resources.
+//!
+//! Another version may prune fields, and would need a conversion webhook, which is not running yet
+//! in a rebuilt cluster.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,27 +16,27 @@ use super::name::{KindName, ObjectName};
 
 const AT_ONCE: usize = 8;
 
-/// In which version kinds are read that are served in several: in the one that they are stored in. Each definition is
-/// asked for once.
+/// Caches the storage version of each kind that is served in several versions. Each CRD is fetched
+/// once.
 #[derive(Default)]
 pub(crate) struct Stored(BTreeMap<KindName, Choice>);
 
 struct Choice {
-    /// Those that were served when the definition was read.
+    /// The versions that were served when the CRD was read.
     versions: Vec<Kind>,
     chosen: Option<Kind>,
     earlier: Arc<Vec<Earlier>>,
 }
 
 impl Stored {
-    /// Definitions may have changed.
+    /// Invalidates the cache, because CRDs may have changed.
     pub(crate) fn ask_again(&mut self) {
-        // What is chosen stays, should one not be read now.
+        // Keep the chosen versions in case a CRD cannot be read next time.
         self.0.values_mut().for_each(|choice| choice.versions.clear());
     }
 
-    /// Chooses the versions. `reads`: which kinds matter. An account that may not read definitions reads
-    /// them as the server prefers.
+    /// Selects the storage version of each kind for which `reads` is true. Without permission to
+    /// read CRDs, the server's preferred version is used.
     pub(crate) async fn prefer(
         &mut self,
         api: &Api,
@@ -45,7 +46,7 @@ impl Stored {
         let mut asked = Vec::new();
         for kind in kinds.listable() {
             let versions: Vec<Kind> = kinds.versions(&kind.name).cloned().collect();
-            // Groups of one word are Kubernetes' own, and it converts them itself.
+            // Groups without a dot are built in, and the server converts them itself.
             let has_choice = versions.len() > 1 && kind.name.group.contains('.');
             let is_known = self.0.get(&kind.name).is_some_and(|choice| choice.versions == versions);
             if has_choice && !is_known && reads(&kind.name) {
@@ -71,7 +72,7 @@ impl Stored {
     }
 }
 
-/// The other versions in which a kind may be read, the one that is stored first.
+/// Returns the other versions in which a kind can be listed, storage version first.
 pub(crate) async fn others(api: &Api, kinds: &Kinds, kind: &Kind) -> Vec<Kind> {
     let mut others: Vec<Kind> = kinds
         .versions(&kind.name)
@@ -79,7 +80,7 @@ pub(crate) async fn others(api: &Api, kinds: &Kinds, kind: &Kind) -> Vec<Kind> {
         .cloned()
         .collect();
     if others.len() > 1 {
-        // An account that may not read definitions tries them in the server's order.
+        // Without permission to read CRDs, the server's order is kept.
         let definition = definition(api, kinds, kind).await.unwrap_or_default();
         let stored = stored(&definition);
         others.sort_by_key(|other| Some(other.version.as_str()) != stored);
@@ -87,25 +88,25 @@ pub(crate) async fn others(api: &Api, kinds: &Kinds, kind: &Kind) -> Vec<Kind> {
     others
 }
 
-/// The name of a kind's definition.
+/// Returns the name of a kind's CRD.
 pub(crate) fn definition_of(kind: &Kind) -> ObjectName {
     let definitions = KindName::new("apiextensions.k8s.io", "CustomResourceDefinition");
     ObjectName { kind: definitions, namespace: None, name: kind.resource() }
 }
 
-/// A kind's definition, where there is one and the account may read it.
+/// Fetches a kind's CRD, if it exists and is readable.
 pub(crate) async fn definition(api: &Api, kinds: &Kinds, kind: &Kind) -> Option<Value> {
     let name = definition_of(kind);
     kinds.get(&name.kind)?.read(api, &name).await.ok()
 }
 
-/// The version in which a definition says that objects are stored.
+/// Returns a CRD's storage version.
 fn stored(definition: &Value) -> Option<&str> {
     let mut versions = definition["spec"]["versions"].as_array()?.iter();
     versions.find(|version| version["storage"] == true)?["name"].as_str()
 }
 
-/// The version to read a kind in, of those that are served.
+/// Returns the storage version, if it is served and listable.
 fn chosen<'k>(definition: &Value, versions: &'k [Kind]) -> Option<&'k Kind> {
     let stored = stored(definition)?;
     versions.iter().find(|kind| kind.version == stored && kind.can("list"))

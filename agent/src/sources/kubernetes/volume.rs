@@ -1,20 +1,24 @@
-//! What a volume and its claim have come to be, and no older state of theirs takes back: a disk that has grown does not
-//! shrink, and what people decided to keep is not deleted for it. Pure.
+//! Preserves the live size and the `Retain` policy of volumes and PVCs during a restore. An
+//! expanded disk cannot shrink, and an older policy must not cause retained data to be deleted.
+//! Performs no I/O.
 
 use serde_json::Value;
 
 use super::name::KindName;
 use super::{given, volume_snapshot};
 
-/// Whether there is any such thing about a kind.
+/// Returns whether objects of this kind have live settings that a restore must preserve.
 pub(crate) fn lasts(kind: &KindName) -> bool {
     kind.is("", "PersistentVolume")
         || kind.is("", "PersistentVolumeClaim")
         || volume_snapshot::is_content(kind)
 }
 
-/// Keeps in an object that is to replace one what that has of this. What was kept, or is lost since the object
-/// `is_named` by who wants it, for people.
+/// Copies the settings to preserve from the live object `there` into its replacement `wanted`, and
+/// returns notes for the user.
+///
+/// If the user selected the object explicitly (`is_named`), the reclaim policy from the backup is
+/// applied and a note reports the change.
 pub(crate) fn keep(
     kind: &KindName,
     there: &Value,
@@ -25,7 +29,7 @@ pub(crate) fn keep(
     let capacity = "/spec/capacity/storage";
     let requested = "/spec/resources/requests/storage";
     if kind.is("", "PersistentVolume") && there["spec"]["claimRef"].is_object() {
-        // It says how large the disk is.
+        // The capacity of a bound volume reflects the actual disk size.
         notes.extend(take_over(capacity, there, wanted, |there, wanted| there != wanted));
     }
     if kind.is("", "PersistentVolumeClaim") && there["spec"]["volumeName"].is_string() {
@@ -35,7 +39,7 @@ pub(crate) fn keep(
     }
     let mut kept = there.clone();
     let mut keeping = wanted.clone();
-    // Of both the policy is the same, unless only the one that is there keeps the data.
+    // Detect the case where the live object retains its data and the replacement would not.
     if !given::keep_data(kind, &mut kept) && given::keep_data(kind, &mut keeping) {
         if is_named {
             notes.push(
@@ -50,7 +54,8 @@ pub(crate) fn keep(
     notes
 }
 
-/// Takes one size over, where it stays. Says so.
+/// Copies the live size at `field` into `wanted` if `stays` returns true, and returns a note about
+/// it.
 fn take_over(
     field: &str,
     there: &Value,
@@ -67,7 +72,7 @@ fn take_over(
     Some(format!("keeps its current size of {there}; the backup has {was}"))
 }
 
-/// How much a quantity is, as Kubernetes writes it.
+/// Parses a Kubernetes quantity into a number of bytes.
 fn bytes(quantity: &str) -> Option<f64> {
     let end = quantity.find(|c: char| !c.is_ascii_digit() && c != '.').unwrap_or(quantity.len());
     let (number, unit) = quantity.split_at(end);
@@ -77,7 +82,7 @@ fn bytes(quantity: &str) -> Option<f64> {
         ("", _) => 1.0,
         (_, Some(unit)) if unit.len() == 1 => 1024_f64.powi(power(large, unit)?),
         (unit, _) if unit.len() == 1 => 1000_f64.powi(power(small, unit)?),
-        // As 4e9.
+        // Exponent notation, such as 4e9.
         _ => return quantity.parse().ok(),
     };
     Some(number.parse::<f64>().ok()? * factor)
@@ -134,7 +139,7 @@ mod tests {
                 volume("4Gi", "Retain", bound()),
                 0,
             ),
-            // Nobody uses it, and it is as people write it.
+            // An unbound volume gets the size from the backup.
             (
                 "",
                 "PersistentVolume",
@@ -158,7 +163,7 @@ mod tests {
             assert_eq!(keep(&kind, &there, &mut kept, false).len(), notes, "{there} {wanted}");
             assert_eq!(kept, expected, "{there} {wanted}");
         }
-        // Who asks for it gets it, and is told.
+        // An explicitly selected object gets the policy from the backup, with a note.
         let kind = KindName::new(storage, "VolumeSnapshotContent");
         let mut wanted = content("Delete");
         assert_eq!(keep(&kind, &content("Retain"), &mut wanted, true).len(), 1);

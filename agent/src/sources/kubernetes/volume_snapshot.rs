@@ -1,13 +1,15 @@
-//! Snapshots of volumes (`snapshot.storage.k8s.io`): a VolumeSnapshot is what people ask for, and its
-//! VolumeSnapshotContent names what the storage has of it. Made anew as it was, a VolumeSnapshot is taken of what its
-//! claim has by then; so both come back as if somebody had brought the storage's snapshot. Pure.
+//! Backup and restore of CSI volume snapshots (`snapshot.storage.k8s.io`).
+//!
+//! A VolumeSnapshot requests a snapshot, and its VolumeSnapshotContent identifies the snapshot in
+//! the storage system. Recreating a VolumeSnapshot unchanged would snapshot the PVC's current data,
+//! so both objects are restored as a pre-provisioned snapshot. Performs no I/O.
 
 use serde_json::{Map, Value, json};
 
 use super::name::{KindName, ObjectName};
 
 const GROUP: &str = "snapshot.storage.k8s.io";
-/// What its controller notes of a content on its way.
+/// Annotations that the snapshot controller sets while a content is being created or deleted.
 const ON_THE_WAY: [&str; 2] = [
     "snapshot.storage.kubernetes.io/volumesnapshot-being-created",
     "snapshot.storage.kubernetes.io/volumesnapshot-being-deleted",
@@ -21,20 +23,23 @@ pub(crate) fn is_content(kind: &KindName) -> bool {
     kind.is(GROUP, "VolumeSnapshotContent")
 }
 
-/// What a point keeps of a content's status: by what name the storage has it. That stands nowhere else.
+/// Returns the part of a VolumeSnapshotContent's status to back up: the snapshot handle, which is
+/// not recorded anywhere else.
 pub(crate) fn kept(kind: &KindName, object: &Value) -> Option<Value> {
     let handle = is_content(kind).then(|| object["status"]["snapshotHandle"].as_str())??;
     Some(json!({ "snapshotHandle": handle }))
 }
 
-/// Puts what [`kept`] said into the object that a point keeps, unless it has all of its status.
+/// Adds the status returned by [`kept`] to a backed-up object, unless the object already has a
+/// status.
 pub(crate) fn put(object: &mut Value, status: Option<Value>) {
     if let (Some(object), Some(status)) = (object.as_object_mut(), status) {
         object.entry("status").or_insert(status);
     }
 }
 
-/// Takes the status out, which the controller finds out again. The storage's name, where the point has it.
+/// Removes the status, which the controller repopulates, and returns the snapshot handle if the
+/// backup has one.
 pub(crate) fn take(kind: &KindName, object: &mut Value) -> Option<String> {
     if !is_snapshot(kind) && !is_content(kind) {
         return None;
@@ -44,7 +49,7 @@ pub(crate) fn take(kind: &KindName, object: &mut Value) -> Option<String> {
     source.or_else(|| Some(status?["snapshotHandle"].as_str()?.to_owned()))
 }
 
-/// The VolumeSnapshot that a content is of.
+/// Returns the name of the VolumeSnapshot that a content refers to.
 pub(crate) fn of_content(content: &Value) -> Option<ObjectName> {
     let named = &content["spec"]["volumeSnapshotRef"];
     Some(ObjectName {
@@ -54,12 +59,12 @@ pub(crate) fn of_content(content: &Value) -> Option<ObjectName> {
     })
 }
 
-/// How one of the two stands, or stood, to the storage.
+/// How a VolumeSnapshot or VolumeSnapshotContent was provisioned.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Origin {
-    /// Taken of a claim.
+    /// Dynamically provisioned from a PVC.
     Taken,
-    /// Brought: the storage had it before.
+    /// Pre-provisioned from an existing storage snapshot.
     Brought,
 }
 
@@ -74,14 +79,14 @@ impl Origin {
     }
 }
 
-/// What a restore does with one of the two.
+/// How to restore a VolumeSnapshot or VolumeSnapshotContent.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Way {
-    /// It is to be as it was.
+    /// Restore it unchanged.
     AsItWas,
-    /// It is to be one that was brought.
+    /// Restore it as a pre-provisioned snapshot.
     Brought,
-    /// It cannot be had again, for this reason.
+    /// Skip it for the given reason.
     Left(&'static str),
 }
 
@@ -91,8 +96,11 @@ const BOUND: &str = "its VolumeSnapshotContent still exists and is bound to the 
 const ORPHAN: &str =
     "its VolumeSnapshot exists and cannot be rebound: delete the VolumeSnapshot, and restore both";
 
-/// The ways of a VolumeSnapshot that was taken and of its content, by what is there of each. `content`: whether the
-/// point has one that says what the storage has, and what is there of it.
+/// Decides how to restore a dynamically provisioned VolumeSnapshot and its content, based on the
+/// live objects.
+///
+/// `content` is `None` if the backup has no content. Otherwise it holds whether the backup has the
+/// snapshot handle, and the origin of the live content, if any.
 pub(crate) fn ways(
     snapshot: Option<Origin>,
     content: Option<(bool, Option<Origin>)>,
@@ -106,7 +114,7 @@ pub(crate) fn ways(
     }
 }
 
-/// Makes a content one that names what the storage has.
+/// Converts a content to a pre-provisioned one with the given snapshot handle.
 pub(crate) fn bring_content(content: &mut Value, handle: &str) {
     content["spec"]["source"] = json!({ "snapshotHandle": handle });
     let Some(metadata) = content["metadata"].as_object_mut() else { return };
@@ -119,13 +127,13 @@ pub(crate) fn bring_content(content: &mut Value, handle: &str) {
     }
 }
 
-/// Makes a VolumeSnapshot one that is bound to a content of this name.
+/// Converts a VolumeSnapshot to a pre-provisioned one that binds to the named content.
 pub(crate) fn bring_snapshot(snapshot: &mut Value, content: &str) {
     snapshot["spec"]["source"] = json!({ "volumeSnapshotContentName": content });
 }
 
-/// Takes out of a content what names its VolumeSnapshot only as long as that lives: one that names another is never
-/// bound again.
+/// Removes the UID and resource version from a content's `volumeSnapshotRef`. With these fields
+/// set, the content would never bind to a recreated VolumeSnapshot.
 pub(crate) fn normalise(kind: &KindName, object: &mut Map<String, Value>) {
     if !is_content(kind) {
         return;
@@ -147,14 +155,14 @@ mod tests {
         use Origin::{Brought, Taken};
         let left = |why| Way::Left(why);
         for (snapshot, content, expected) in [
-            // Both are lost: in another cluster, or with their namespace.
+            // Both objects are missing: a different cluster, or a deleted namespace.
             (None, Some((true, None)), (Way::Brought, Way::Brought)),
             (None, Some((false, None)), (left(UNKNOWN), left(UNKNOWN))),
             (None, None, (left(UNKNOWN), left(UNKNOWN))),
-            // As an earlier restore left them.
+            // State left by an earlier restore.
             (Some(Brought), Some((true, Some(Brought))), (Way::Brought, Way::Brought)),
             (None, Some((true, Some(Brought))), (Way::Brought, Way::Brought)),
-            // Untouched, or kept in the storage by its policy.
+            // Unchanged objects, or a content retained by its deletion policy.
             (Some(Taken), Some((true, Some(Taken))), (Way::AsItWas, Way::AsItWas)),
             (Some(Taken), None, (Way::AsItWas, Way::AsItWas)),
             (Some(Taken), Some((true, None)), (Way::AsItWas, left(ORPHAN))),

@@ -1,5 +1,5 @@
-//! Following a cluster: one list of each kind, then its watch, for as long as the agent runs. What
-//! the watches tell goes into the mirror; nothing that did not change is asked for again.
+//! List-and-watch loop that keeps the in-memory mirror of a cluster up to date. Each kind is listed
+//! once and then watched for as long as the agent runs, so unchanged objects are not fetched again.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -28,22 +28,22 @@ use crate::kubernetes::KubernetesConfig;
 use crate::sources::Trouble;
 use crate::waits::{Waits, pauses};
 
-/// A watch that lasted so long came to its end.
+/// A watch that lasted at least this long is considered to have ended normally.
 const FULL_MILLIS: u64 = (WATCH_SECONDS as u64 - 10) * 1000;
-/// Between two tries at what does not work.
+/// Delay before retrying a failed request.
 const PAUSE: Duration = Duration::from_secs(2);
 const PAUSE_DEAF: Duration = Duration::from_secs(10);
 const PAUSE_LONG: Duration = Duration::from_secs(60);
 const STUCK_MAX: u32 = 3;
-/// Definitions come in flocks.
+/// Debounce delay for rediscovery, because CRDs are usually installed in batches.
 const KINDS_PAUSE: Duration = Duration::from_secs(1);
-/// Whose changes tell that a server serves other kinds than before.
+/// Kinds whose changes indicate that the API server serves a different set of kinds.
 const DEFINITIONS: [(&str, &str); 2] = [
     ("apiextensions.k8s.io", "CustomResourceDefinition"),
     ("apiregistration.k8s.io", "APIService"),
 ];
 
-/// Follows one cluster into its mirror until `stop`.
+/// Watches one cluster and updates its mirror until `stop` is cancelled.
 pub(crate) async fn follow(
     source: String,
     config: KubernetesConfig,
@@ -66,11 +66,11 @@ struct Follower {
     config: KubernetesConfig,
     mirror: Arc<Mirror>,
     definitions: Mutex<Definitions>,
-    /// Every kind that the cluster has served since the agent started.
+    /// All kinds that the cluster has served since the agent started.
     catalog: Mutex<KindCatalog>,
 }
 
-/// The newest connection: what a kubeconfig says may have been renewed.
+/// The latest API connection. It is replaced on reconnect because the kubeconfig may have changed.
 #[derive(Clone)]
 struct Line(Arc<Mutex<Api>>);
 
@@ -84,7 +84,7 @@ impl Line {
     }
 }
 
-/// When a kind was heard of last.
+/// Tracks when the API server last responded for a kind.
 struct Ear<'a> {
     mirror: &'a Mirror,
     kind: &'a KindName,
@@ -101,12 +101,12 @@ impl<'a> Ear<'a> {
         self.mirror.heard(Some(self.kind));
     }
 
-    /// Whether anything came since this moment.
+    /// Returns whether a response has arrived since `begun`.
     fn heard_since(&self, begun: u64) -> bool {
         self.last.load(Ordering::Relaxed) >= begun
     }
 
-    /// Nothing came. Whether that is so for long.
+    /// Records a missing response, and returns whether the kind has been unresponsive for too long.
     fn is_deaf(&self) -> bool {
         self.mirror.unheard(Some(self.kind), self.last.load(Ordering::Relaxed))
     }
@@ -118,7 +118,8 @@ impl Follower {
         let mut line: Option<Line> = None;
         let mut silent_since = None;
         let mut stored = versions::Stored::default();
-        // What definitions promise and the server does not serve, and how often it is still looked for.
+        // Kinds that CRDs declare but the server does not serve, and the remaining discovery
+        // retries.
         let (mut unserved, mut looking) = (Vec::new(), looks());
         let waits = Waits::new(&format!("cluster of source {}", self.source), env.clock.clone());
         let mut delays = pauses(PAUSE, PAUSE_DEAF);
@@ -139,7 +140,7 @@ impl Follower {
             self.mirror.heard(None);
             let line = line.get_or_insert_with(|| Line(Arc::new(Mutex::new(api.clone())))).clone();
             line.set(api);
-            // Objects that were selected by other patterns must be listed again.
+            // If the patterns resolve differently now, the objects must be listed again.
             let is_same_policy = policy.has_same_aliases(&self.mirror.policy());
             self.mirror.set_policy(policy.clone());
             let wanted: BTreeMap<KindName, Kind> = kinds
@@ -148,7 +149,7 @@ impl Follower {
                 .map(|kind| (kind.name.clone(), kind.clone()))
                 .collect();
             let promised = self.unserved(&kinds);
-            // One that has just started does not know yet all that others serve behind it.
+            // A newly started API server may not have discovered all aggregated APIs yet.
             let is_gone =
                 |name: &&KindName| is_missing(&kinds, name) && !self.definitions().withdrew(name);
             let mut missing: Vec<KindName> = followed.keys().filter(is_gone).cloned().collect();
@@ -160,7 +161,7 @@ impl Follower {
             }
             let look_again = if unserved.is_empty() { None } else { looking.next() };
             if look_again.is_none() {
-                // The others were deleted.
+                // The other missing kinds were deleted.
                 unserved = promised;
             }
             let is_awaited = |name: &KindName| look_again.is_some() && unserved.contains(name);
@@ -168,7 +169,7 @@ impl Follower {
                 let stays = is_same_policy && wanted.get(name) == Some(kind) || is_awaited(name);
                 if !stays {
                     token.cancel();
-                    // Another version may have more of its objects.
+                    // Another API version may have more objects of this kind.
                     self.mirror.fills(name);
                 }
                 stays
@@ -190,7 +191,8 @@ impl Follower {
             for group in &unread {
                 self.mirror.trouble(group, API_UNAVAILABLE, SILENT.to_owned());
             }
-            // Definitions are followed by the policy's labels, too, which new ones need not have.
+            // The policy's label selector also filters the CRD watch, and new CRDs may not match
+            // it.
             let hears_of_kinds = unread.is_empty()
                 && policy.labels.is_empty()
                 && policy.looked_up_namespaces.is_empty()
@@ -217,7 +219,7 @@ impl Follower {
                 changed.await;
                 true
             } else {
-                // Nobody tells of new kinds: they are asked for, and it is no matter if none came.
+                // No watch reports new kinds, so poll for them. A timeout is not an error.
                 let pause = look_again.unwrap_or(PAUSE_LONG);
                 tokio::time::timeout(pause, changed).await.is_ok()
             };
@@ -228,7 +230,7 @@ impl Follower {
         }
     }
 
-    /// Connects, and asks which cluster it is and what it serves.
+    /// Connects to the cluster, reads its UID and discovers its kinds.
     async fn look(
         &self,
         stored: &mut versions::Stored,
@@ -237,7 +239,7 @@ impl Follower {
         let uid = api.cluster_uid().await?;
         self.mirror.set_cluster(normal::encode(&json!({ "kubeSystemUid": uid })));
         let mut kinds = Kinds::discover(&api).await?;
-        // A kind that is missing for a moment keeps its names.
+        // Keep the names of kinds that are temporarily missing.
         let mut catalog = kinds.catalog().clone();
         catalog.fill(&self.catalog.lock().unwrap_or_else(PoisonError::into_inner), |_| true);
         let policy = Arc::new(self.config.policy.resolve(&api, &catalog).await?);
@@ -249,7 +251,7 @@ impl Follower {
     async fn follow_kind(&self, line: &Line, preferred: &Kind) {
         let ear = Ear::new(&self.mirror, &preferred.name);
         let mut kind = preferred.clone();
-        // In which it may be read where its conversion fails.
+        // Fallback API versions to try if conversion fails.
         let mut others: Option<std::vec::IntoIter<Kind>> = None;
         let mut pauses = self::pauses(PAUSE, PAUSE_LONG);
         loop {
@@ -259,7 +261,7 @@ impl Follower {
                 Err(ApiFailure::NotFound) => {
                     let pause = self.note_vanished(&api, &kind).await;
                     if pause.is_none() {
-                        // It is known how it stands.
+                        // The state of the kind is known, so it counts as responsive.
                         ear.hears();
                     }
                     let pause = pause.or_else(|| pauses.next());
@@ -291,7 +293,7 @@ impl Follower {
                 self.mirror.choose(kind.clone());
             }
             if !kind.can("watch") {
-                // It is listed again and again; there are few such kinds.
+                // Poll kinds that do not support watch. There are few of them.
                 tokio::time::sleep(PAUSE_LONG).await;
                 continue;
             }
@@ -300,8 +302,8 @@ impl Follower {
         }
     }
 
-    /// Follows a kind for as long as no new list is needed. `for_ever`: not only to the end of one
-    /// watch.
+    /// Watches a kind until it must be listed again. If `for_ever` is false, returns when the first
+    /// watch ends.
     async fn watch_on(
         &self,
         line: &Line,
@@ -311,7 +313,7 @@ impl Follower {
         for_ever: bool,
     ) {
         let (mut was_cut, mut was_deaf) = (false, false);
-        // Watches in a row that began, told nothing, and failed.
+        // Number of consecutive watches that started, delivered no event, and failed.
         let mut stuck = 0;
         loop {
             let api = line.get();
@@ -323,12 +325,13 @@ impl Follower {
                 self.watch(&api, kind, version, ear).await
             };
             match watch.await {
-                // A connection that was cut looks like an end, but for when it comes.
+                // A dropped connection differs from a normal end only in its timing.
                 Ok(()) if for_ever => was_cut = self.mirror.now() < begun + FULL_MILLIS,
-                // Its conversion may work again.
+                // Conversion to the preferred version may work again.
                 Ok(()) => return,
                 Err(ApiFailure::Gone) => {
-                    // What happened meanwhile is not told any more: until it is listed, nothing is whole.
+                    // Events were missed, so the mirror is incomplete until the kind is listed
+                    // again.
                     self.mirror.fills(&kind.name);
                     return;
                 }
@@ -338,7 +341,7 @@ impl Follower {
                     return;
                 }
                 Err(failure @ ApiFailure::Forbidden { .. }) => {
-                    // It can be listed, which is not to be done all the time.
+                    // Listing still works, but must not run in a tight loop.
                     tracing::warn!(source = self.source, kind = %kind.name, %failure, "cannot watch kind");
                     self.mirror.unwatched(&kind.name, failure.to_string());
                     tokio::time::sleep(PAUSE_LONG).await;
@@ -348,7 +351,7 @@ impl Follower {
                     let tells_nothing = ear.heard_since(begun) && *version == before;
                     stuck = if tells_nothing { stuck + 1 } else { 0 };
                     if stuck >= STUCK_MAX && !failure.is_of_server() {
-                        // It fails at the same event each time, and would never come beyond it.
+                        // The watch fails on the same event every time and would never get past it.
                         self.mirror.fills(&kind.name);
                         return;
                     }
@@ -357,7 +360,8 @@ impl Follower {
                     let is_deaf = ear.is_deaf();
                     was_deaf |= is_deaf;
                     if is_deaf && (!failure.is_of_server() || api.answers().await.is_ok()) {
-                        // A list says whether this kind can be read at all; the others do not wait for it.
+                        // A list request will show whether this kind is readable. Other kinds do
+                        // not wait for it.
                         self.mirror.trouble(
                             &kind.name,
                             troubles::of_failure(&failure),
@@ -372,8 +376,9 @@ impl Follower {
         }
     }
 
-    /// Whether a server that was away is behind what it said itself, because its store was put back to an older
-    /// state. A watch would begin all the same, and tell nothing of what came back.
+    /// Returns whether the server's resource version is older than `seen`, which means that its
+    /// store was rolled back during an outage. A watch would still start, but would not report the
+    /// reverted objects.
     async fn is_behind(&self, api: &Api, kind: &Kind, seen: &str) -> Result<bool, ApiFailure> {
         let one = || Request::new(kind.url(None)).list_metadata(&ListParams::default().limit(1));
         let asked = kind.asked("list", None);
@@ -383,15 +388,16 @@ impl Follower {
         Ok(now.zip(number(seen)).is_some_and(|(now, seen)| now < seen))
     }
 
-    /// Notes that a kind was not found: it has no objects where it is not served any more. How long to
-    /// wait where somebody else finds out.
+    /// Handles a 404 for a kind. A kind that is no longer served has no objects. Returns the retry
+    /// delay, or `None` if the kind is still served and was marked unreadable.
     async fn note_vanished(&self, api: &Api, kind: &Kind) -> Option<Duration> {
         match Kinds::discover(api).await {
             Ok(kinds) if kinds.still_serves(kind) => {
                 self.mirror.trouble(&kind.name, Trouble::UNREADABLE, NOT_FOUND.to_owned());
                 None
             }
-            // It is served in another version, or may be again in a moment; who follows the kinds finds out.
+            // The kind is served in another version, or may return shortly. The discovery loop
+            // resolves this.
             Ok(kinds)
                 if !is_missing(&kinds, &kind.name) || !self.definitions().withdrew(&kind.name) =>
             {
@@ -408,17 +414,16 @@ impl Follower {
         }
     }
 
-    /// The server did not answer, or not to this account. How long to wait before the next try.
+    /// Handles an unreachable server or rejected credentials, and returns the retry delay.
     fn note_silence(&self, failure: &ApiFailure, is_deaf: bool) -> Duration {
         if is_deaf || matches!(failure, ApiFailure::Unauthenticated(_)) {
-            // Its address, or the token, may have been renewed: it is connected to anew.
+            // Reconnect, because the address or token may have changed.
             self.mirror.kinds_changed.notify_one();
         }
         if is_deaf { PAUSE_DEAF } else { PAUSE }
     }
 
-    /// Notes that a kind cannot be listed; how long to wait before the next try where the server does not
-    /// answer at all.
+    /// Handles a failure to list a kind. Returns the retry delay if the server is unreachable.
     async fn note(
         &self,
         api: &Api,
@@ -430,20 +435,21 @@ impl Follower {
         if api.is_away(failure).await {
             return Some(self.note_silence(failure, ear.is_deaf()));
         }
-        // Only this kind is affected: the others do not wait for it.
+        // Only this kind is affected, so other kinds do not wait for it.
         self.mirror.trouble(&kind.name, troubles::of_failure(failure), failure.to_string());
-        // It is known how it stands.
+        // The state of the kind is known, so it counts as responsive.
         ear.hears();
         None
     }
 
     async fn list(&self, api: &Api, kind: &Kind) -> Result<String, ApiFailure> {
-        // Only names: the objects of a kind may be more than memory should hold.
+        // Keep only the names, because the objects of a kind may not fit in memory.
         let mut there = HashSet::new();
         let defines = Definitions::are(&kind.name);
         let mut definitions = Definitions::default();
         let which = self.mirror.policy().which(&kind.name);
-        // What a watch tells later was written since, and is stored as it is told.
+        // Objects that the watch reports later were written after this list, and are stored as
+        // reported.
         let fuller = Fuller::list(api, &self.mirror.earlier(&kind.name), &which).await?;
         let version = Lister::of_contents(api, kind, which)
             .all(|listed| match listed {
@@ -473,14 +479,15 @@ impl Follower {
         self.definitions.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// What is promised, wanted, and not among what the server names.
+    /// Returns the selected kinds that a CRD declares but discovery does not list.
     fn unserved(&self, kinds: &Kinds) -> Vec<KindName> {
         let (policy, definitions) = (self.mirror.policy(), self.definitions());
         let unserved = definitions.unserved(kinds).filter(|kind| policy.lists(kind));
         unserved.cloned().collect()
     }
 
-    /// Kinds that are promised and not followed yet: without them nothing is whole.
+    /// Marks declared kinds that are not watched yet as expected. The mirror is incomplete without
+    /// them.
     fn expect_promised(&self) {
         let unserved = self.unserved(&self.mirror.kinds());
         if !unserved.is_empty() {
@@ -489,7 +496,7 @@ impl Follower {
         }
     }
 
-    /// An object in the form that is kept, if the policy takes it.
+    /// Converts an object to its stored form, or returns `None` if the policy excludes it.
     fn seen(&self, kind: &Kind, object: Value) -> Option<Seen> {
         let policy = &*self.mirror.policy();
         let name = name_of(kind, &object)?;
@@ -527,7 +534,7 @@ impl Follower {
                     let name = name_of(kind, &object);
                     match (self.seen(kind, object), name) {
                         (Some(seen), _) => self.mirror.put(seen),
-                        // No longer what the policy takes.
+                        // The object no longer matches the policy.
                         (None, Some(name)) => self.mirror.remove(&name),
                         (None, None) => {}
                     }
@@ -551,7 +558,7 @@ impl Follower {
         watch(api, kind, &which, version, each).await
     }
 
-    /// Where a kind's objects bring or take other kinds.
+    /// Triggers rediscovery if objects of this kind add or remove other kinds.
     fn tell_of_kinds(&self, kind: &Kind) {
         if DEFINITIONS.iter().any(|(group, name)| kind.name.is(group, name)) {
             self.mirror.kinds_changed.notify_one();

@@ -1,5 +1,6 @@
-//! What may be shown of an error of the library. It has seen tokens, passwords and keys, and quotes what it reads and
-//! runs: only words that are known to hold none of these are passed on. Pure.
+//! Formats kube-rs errors without leaking credentials. The library's errors can quote tokens,
+//! passwords and keys from the files it reads and the commands it runs, so only text known to be
+//! safe is passed on. Performs no I/O.
 
 use std::error::Error;
 
@@ -8,14 +9,14 @@ use ::kube::config::KubeconfigError;
 
 use super::api::chain;
 
-/// Why a cluster could not be asked.
+/// Describes a failed API request.
 pub(super) fn of_client(error: &::kube::Error) -> String {
     use ::kube::Error as E;
     match error {
         E::Auth(error) => of_login(error),
         E::Service(error) => match login(error.as_ref()) {
             Some(error) => of_login(error),
-            // Of connections, which are made here and know no credentials.
+            // Connection errors come from our own transport, which has no access to credentials.
             None => chain(error.as_ref()),
         },
         E::HyperError(error) => chain(error),
@@ -29,7 +30,7 @@ pub(super) fn of_client(error: &::kube::Error) -> String {
     }
 }
 
-/// What went wrong with a login, if that is among the causes.
+/// Finds an authentication error in the source chain.
 fn login<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e AuthError> {
     std::iter::successors(Some(error), |&error| error.source()).find_map(|error| {
         let of_client = error.downcast_ref::<::kube::Error>();
@@ -46,7 +47,7 @@ fn of_login(error: &AuthError) -> String {
         AuthError::AuthExecStart(error) => {
             format!("cannot run the kubeconfig's credential plugin: {error}")
         }
-        // Its name alone: arguments, environment and output may hold secrets.
+        // Show only the command name: its arguments, environment and output may contain secrets.
         AuthError::AuthExecRun { cmd, out } => {
             let name = std::path::Path::new(cmd).file_name().unwrap_or_default();
             let name = name.to_string_lossy();
@@ -68,12 +69,12 @@ fn of_login(error: &AuthError) -> String {
     }
 }
 
-/// Why a kubeconfig cannot be used.
+/// Describes an unusable kubeconfig.
 pub(super) fn of_kubeconfig(error: &KubeconfigError) -> String {
     use KubeconfigError as E;
     match error {
         E::ReadConfig(error, _) => error.to_string(),
-        // Its own words show the lines around.
+        // The parser's own message quotes the surrounding lines.
         E::Parse(error) => match error.location() {
             Some(place) => {
                 format!(
@@ -107,7 +108,7 @@ mod tests {
 
     use super::*;
 
-    /// A client by a kubeconfig's user.
+    /// Builds a client from a kubeconfig with the given user entry.
     async fn client(user: &str) -> Result<::kube::Client, ::kube::Error> {
         let text = format!(
             "current-context: x\ncontexts: [{{name: x, context: {{cluster: c, user: u}}}}]\n\
@@ -142,10 +143,10 @@ mod tests {
             let words = of_client(&client(&user).await.err().expect("nobody can log in"));
             assert!(words.contains(expected) && !words.contains("hunter2"), "{user}: {words}");
         }
-        // With the end of its line it is one.
+        // A token with a trailing newline is valid.
         let file = "{token: \"abc\\n\"}";
         assert!(client(file).await.is_ok());
-        // The same while a token is renewed.
+        // Errors during token refresh are redacted too.
         let error = AuthError::AuthExec("hunter2".to_owned());
         let error = ::kube::Error::Service(BoxError::from(error));
         assert_eq!(of_client(&error), "cannot authenticate with the kubeconfig's credentials");

@@ -1,4 +1,4 @@
-//! The REST API of one controller.
+//! Client for the REST API of a NeuVector controller.
 
 use std::time::Duration;
 
@@ -11,34 +11,34 @@ use crate::archives::{Answer, Endpoint, Miss, Request, Server, ServerError, bloc
 
 pub(super) const CONFIG: &str = "/v1/file/config";
 const AUTH: &str = "/v1/auth";
-/// Each endpoint may wait 20 seconds for its lock.
+/// Export timeout. Each endpoint may wait 20 seconds for its lock.
 const EXPORT: Duration = Duration::from_secs(12 * 60);
-/// Of admission control, and of custom resources.
+/// Ports of the admission control webhook and the CRD webhook.
 const WEBHOOK_PORTS: [u16; 2] = [20443, 30443];
 
-/// By what a call is made.
+/// Credential that authenticates an API call.
 #[derive(Clone)]
 pub(super) enum Credential {
     Key(ApiKey),
-    /// It ends with every import.
+    /// A session token. Every import invalidates it.
     Session(Zeroizing<String>),
 }
 
-/// Whether an answer says that a credential is none. Up to 5.4.0 the status of an ended session is 408.
+/// Returns whether the response rejects the credential. Up to 5.4.0, an expired session returns
+/// status 408.
 pub(super) fn is_unknown(answer: &Answer) -> bool {
     matches!(answer.status, StatusCode::UNAUTHORIZED | StatusCode::REQUEST_TIMEOUT)
 }
 
-/// What a controller tells without a login.
+/// Status that a controller reports without authentication.
 pub(super) struct Eula {
-    /// Whether `admin` still has the bootstrap password. So it is in a new installation, and in one where all sign on
-    /// by another way.
+    /// Whether `admin` still has the bootstrap password. This is the case in a new installation,
+    /// and when all users sign in by other means.
     pub(super) awaits_first_login: bool,
-    /// Whether anybody has used its console.
+    /// Whether the EULA was accepted, which shows that the console has been used.
     pub(super) is_accepted: bool,
 }
 
-/// One controller.
 #[derive(Clone)]
 pub(super) struct Controller(Server);
 
@@ -47,7 +47,7 @@ impl Controller {
         Server::new(endpoint, None).await.map(Self)
     }
 
-    /// The first that answers.
+    /// Returns the first controller that responds.
     pub(super) async fn first(all: Vec<Self>) -> Result<Option<Self>, ServerError> {
         let mut last = Ok(None);
         for controller in all {
@@ -80,7 +80,7 @@ impl Controller {
         })
     }
 
-    /// The role of a key; none of one that it does not know.
+    /// Returns the role of an API key, or `None` if the controller does not know the key.
     pub(super) async fn role_of(&self, key: &ApiKey) -> Result<Option<String>, ServerError> {
         let by = Credential::Key(key.clone());
         let answer = self.call(Method::GET, "/v1/selfapikey", &by).send().await?;
@@ -91,7 +91,8 @@ impl Controller {
         Ok(Some(role.unwrap_or_default()))
     }
 
-    /// None where the password is wrong, or has to be changed and `new` is none.
+    /// Logs in. Returns `None` if the password is wrong, or if it must be changed and `new` is
+    /// `None`.
     pub(super) async fn log_in(
         &self,
         user: &str,
@@ -110,14 +111,15 @@ impl Controller {
         Ok(token.map(|token| Credential::Session(token.into())))
     }
 
-    /// A user has 32 sessions at most. One that cannot be ended ends by itself.
+    /// Ends a session, because a user can have at most 32. Errors are ignored: the session will
+    /// expire.
     pub(super) async fn log_out(&self, by: &Credential) {
         if matches!(by, Credential::Session(_)) {
             let _ = self.call(Method::DELETE, AUTH, by).soon().send().await;
         }
     }
 
-    /// One export, whatever it lacks.
+    /// Downloads one export, which may be incomplete.
     pub(super) async fn export(
         &self,
         by: &Credential,
@@ -128,7 +130,8 @@ impl Controller {
             request = request.query("section", "policy");
         }
         let answer = request.send().await.map_err(Miss::of_download)?;
-        // Only the controller that imports refuses; the others give what there is half way.
+        // Only the importing controller refuses to export. The others return partially imported
+        // data.
         if answer.status == StatusCode::CONFLICT
             || answer.status.is_success() && self.imports(by).await
         {
@@ -145,7 +148,8 @@ impl Controller {
         }
     }
 
-    /// Whether any controller is known to be in an import. A role that may only read the configuration is not told.
+    /// Returns whether any controller is known to be running an import. A role with read-only
+    /// access to the configuration cannot see this.
     async fn imports(&self, by: &Credential) -> bool {
         let task = self.call(Method::GET, "/v1/file/group/config", by).soon().send().await;
         let task: Value = task.and_then(Answer::json).unwrap_or_default();
@@ -153,8 +157,9 @@ impl Controller {
     }
 }
 
-/// Whether both webhook servers answer on the host of an address. They stay down where their certificates were sealed
-/// under another store Secret, and the API says nothing of it. Nothing is told to them, so any certificate will do.
+/// Returns whether both webhook servers respond on the host of `address`. They stay down if their
+/// certificates were encrypted with a different store Secret, and the API does not report this. No
+/// data is sent, so certificates are not verified.
 pub(super) async fn has_webhooks(address: &str) -> bool {
     let answers = async |port| {
         let mut url = Endpoint::default().at(address).url().ok()?;

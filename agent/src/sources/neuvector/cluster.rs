@@ -1,4 +1,5 @@
-//! What a cluster has of a NeuVector: the pods of its controllers, and its Secrets. Names are those of the vendor's chart.
+//! Access to NeuVector's controller pods and Secrets through the Kubernetes API. Object names
+//! follow the vendor's Helm chart.
 
 use agent_neuvector::{SECRET_NAME, StoreSecret, Version};
 use jiff::Timestamp;
@@ -15,36 +16,36 @@ use crate::kubernetes::{Api, ApiFailure, Connection, OwnSecret, SecretData, Secr
 
 pub(super) const CERTIFICATE_SECRET: &str = "neuvector-controller-secret";
 pub(super) const BOOTSTRAP_SECRET: &str = "neuvector-bootstrap-secret";
-/// The group of its custom resources.
+/// API group of NeuVector's custom resources.
 pub(super) const GROUP: &str = "neuvector.com";
-/// The ConfigMap and the Secret that it is set up from.
+/// Name of the ConfigMap and Secret that hold the initial configuration.
 pub(super) const INIT: &str = "neuvector-init";
 pub(super) const CUSTOM_RULES: &str = "neuvector-custom-rules";
 const PORT: u16 = 10443;
 
-/// How controllers are found and known.
+/// Settings for locating and authenticating the controllers.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Route {
     pub(super) namespace: String,
-    /// None: those of their pods.
+    /// Controller addresses. If empty, the pod addresses are used.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub(super) addresses: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) certificate_secret: Option<String>,
-    /// PEM; none: they show the certificate of that Secret.
+    /// CA certificate in PEM format. If `None`, the certificate in `certificate_secret` is pinned.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) ca: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub(super) server_name: Option<String>,
 }
 
-/// The pod of a controller.
+/// A controller pod.
 pub(super) struct Pod {
     pub(super) uid: String,
-    /// None while it is not ready, or ends.
+    /// `None` while the pod is not ready or is terminating.
     pub(super) address: Option<String>,
     pub(super) made: Option<Timestamp>,
-    /// By the tag of its image.
+    /// Version parsed from the image tag.
     pub(super) release: Option<Version>,
 }
 
@@ -69,10 +70,10 @@ impl Pod {
     }
 }
 
-/// The store Secret as a cluster has it.
+/// The store Secret as read from the cluster.
 pub(super) struct LiveSecret {
     pub(super) secret: StoreSecret,
-    /// When somebody wrote it last.
+    /// Time of the last write.
     pub(super) written: Option<Timestamp>,
 }
 
@@ -82,7 +83,7 @@ impl From<ApiFailure> for Miss {
     }
 }
 
-/// A NeuVector in its cluster.
+/// A NeuVector installation and the connection to its cluster.
 pub(super) struct Cluster {
     pub(super) api: Api,
     pub(super) connection: Connection,
@@ -103,14 +104,15 @@ impl Cluster {
         self.api.delete_pods(&self.route.namespace, NEUVECTOR_LABELS).await
     }
 
-    /// Whether its Deployment is there and wants pods.
+    /// Returns whether the controller Deployment exists and is not scaled to zero.
     pub(super) async fn is_wanted(&self) -> Result<bool, ApiFailure> {
         let name = [&*self.route.namespace, NEUVECTOR_WORKLOAD];
         let found: Option<Value> = self.api.object("apps/v1", "deployments", name).await?;
         Ok(found.is_some_and(|deployment| deployment["spec"]["replicas"] != 0))
     }
 
-    /// Those that are ready; at the addresses that somebody named, if a pod is.
+    /// Returns clients for the ready controllers. Configured addresses replace the pod addresses,
+    /// but at least one pod must be ready.
     pub(super) async fn controllers(&self, pods: &[Pod]) -> Result<Vec<Controller>, Miss> {
         let ready: Vec<String> = pods.iter().filter_map(|pod| pod.address.clone()).collect();
         if ready.is_empty() {
@@ -126,7 +128,7 @@ impl Cluster {
         Ok(controllers)
     }
 
-    /// Why there is no controller.
+    /// Returns the error message for the case that no controller is ready.
     pub(super) fn none_runs(&self) -> String {
         let namespace = &self.route.namespace;
         format!("no pod with the label {NEUVECTOR_LABELS} is ready in namespace {namespace}")
@@ -160,7 +162,7 @@ impl Cluster {
         Ok(found.ok_or_else(missing)?.to_string())
     }
 
-    /// The password of `admin` in a new installation.
+    /// Returns the `admin` password of a new installation.
     pub(super) async fn bootstrap_password(&self) -> Result<Option<Zeroizing<String>>, ApiFailure> {
         self.text(BOOTSTRAP_SECRET, &["bootstrapPassword"]).await
     }
@@ -174,8 +176,10 @@ impl Cluster {
         }))
     }
 
-    /// Adds keys to the store Secret. Where one of their numbers is another key there, they take the place of all if
-    /// `may_replace`, and else nothing is written and this says the number.
+    /// Adds keys to the store Secret.
+    ///
+    /// If a key number already holds a different key, `keys` replace all existing keys when
+    /// `may_replace` is set. Otherwise nothing is written and the conflicting number is returned.
     pub(super) async fn put_keys(
         &self,
         keys: &StoreSecret,

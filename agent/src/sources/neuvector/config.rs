@@ -1,4 +1,4 @@
-//! A NeuVector as a source in `agent.toml`.
+//! Configuration of a NeuVector source in `agent.toml`.
 
 use std::path::PathBuf;
 use std::sync::{Arc, Mutex};
@@ -18,7 +18,7 @@ use crate::sources::{
     Guard, Kind, Opening, Said, Settings, Source, SourceConfig, SourceError, Table, Watch,
 };
 
-/// The controllers of one NeuVector.
+/// Registration of the `neuvector` source kind.
 pub(crate) const KIND: Kind = Kind {
     name: "neuvector",
     read,
@@ -31,10 +31,11 @@ pub(crate) const KIND: Kind = Kind {
     findings: finding_kinds::ALL,
 };
 
-/// An import ends within this, and other sources wait meanwhile.
+/// Default wait. It is long enough for an import to finish, and other sources are blocked during
+/// it.
 const WAIT_SECONDS: u64 = 30;
 
-/// A NeuVector as a source.
+/// Settings of a NeuVector source.
 #[derive(Clone)]
 pub struct NeuVectorConfig {
     connection: Option<Connection>,
@@ -48,7 +49,7 @@ pub struct NeuVectorConfig {
     pub(super) auto_restore: AutoRestore,
     pub(super) patience: Patience,
     pub(super) slow: Duration,
-    /// With the keys of the fields that the last backup opened.
+    /// Field decryptor, with the keys cached from the previous backup.
     pub(super) opener: Arc<Mutex<Opener>>,
 }
 
@@ -94,7 +95,7 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
     let restores = keys.auto_restore == AutoRestore::OnEmpty;
     let is_clear = |address: &String| address.trim().to_lowercase().starts_with("http:");
     let problems = [
-        // The same rule.
+        // Namespace names follow the same rule as cluster names.
         (check_cluster_name(&namespace).is_err(), "namespace", "not a valid namespace name"),
         (addresses.iter().any(is_clear), "address", "NeuVector supports only https"),
         (
@@ -142,8 +143,8 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
 }
 
 impl NeuVectorConfig {
-    /// Its cluster: the one that it names, or that of the agent's only Kubernetes source, or the one that the agent
-    /// runs in.
+    /// Returns the connection to NeuVector's cluster: the configured one, else that of the agent's
+    /// only Kubernetes source, else the cluster that the agent runs in.
     #[must_use]
     pub fn connection(&self, sources: &[SourceConfig]) -> Connection {
         connection_of(self.connection.as_ref(), sources)

@@ -1,4 +1,4 @@
-//! Files that people have of a NeuVector, read from this machine's disk.
+//! Reads NeuVector exports, store Secrets and credentials from local files.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -11,44 +11,44 @@ use zeroize::Zeroizing;
 use super::items::{Backup, HEADER};
 use crate::shown;
 
-/// Beneath the mount point of the controllers' volume.
+/// Backup directory, relative to the mount point of the controllers' volume.
 const ON_VOLUME: &str = "config/backup";
 
 const EXPORT_LIMIT: InputLimit = InputLimit::new(BYTES_MAX as usize, "a NeuVector export");
 
 type Files = BTreeMap<String, Zeroizing<Vec<u8>>>;
 
-/// Why a file is of no use.
+/// An error reading a NeuVector file.
 #[derive(Debug, thiserror::Error)]
 pub enum FileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read {}: {source}", shown::path(path))]
     Unreadable {
-        /// Which.
+        /// Path of the file.
         path: PathBuf,
-        /// As the system says it.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// It is not what it should be.
+    /// The file has invalid content.
     #[error("{}: {}", shown::path(path), shown::plain(&flaw.to_string()))]
     Flawed {
-        /// Which.
+        /// Path of the file.
         path: PathBuf,
-        /// What it is.
+        /// The problem with the content.
         flaw: Flaw,
     },
-    /// It has more or less than a credential.
+    /// The file does not contain exactly one credential.
     #[error("{} must contain only {what}", shown::path(path))]
     NoCredential {
-        /// Which.
+        /// Path of the file.
         path: PathBuf,
-        /// What it should hold.
+        /// Description of the expected credential.
         what: &'static str,
     },
 }
 
 impl FileError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -72,7 +72,8 @@ fn read(limit: InputLimit, path: &Path) -> Result<Zeroizing<Vec<u8>>, FileError>
     limit.read(path).map_err(unreadable(path))
 }
 
-/// The files of a directory whose paths `is_wanted` takes, and of the directories in it that it takes.
+/// Reads the files under `root` recursively, skipping files and directories that `is_wanted`
+/// rejects.
 fn read_all(
     limit: InputLimit,
     root: &Path,
@@ -94,19 +95,17 @@ fn read_all(
     Ok(files)
 }
 
-/// An export as somebody saved it.
+/// An export read from local files.
 pub struct Saved {
-    /// What it has.
+    /// The exported configuration.
     pub export: Export,
-    /// The store Secret, where it is with it.
+    /// The store Secret, if it was saved with the export.
     pub secret: Option<StoreSecret>,
 }
 
 impl Saved {
-    /// Reads an export file, a directory into which a source was restored, or the files of the controllers' volume.
-    ///
-    /// # Errors
-    /// When it is none of these, or damaged.
+    /// Reads an export file, a directory into which a source was restored, or the files of the
+    /// controllers' volume.
     pub fn read(path: &Path) -> Result<Self, FileError> {
         if !path.is_dir() {
             let export = Export::read(&read(EXPORT_LIMIT, path)?).map_err(flawed(path))?;
@@ -118,7 +117,7 @@ impl Saved {
             let Backup { export, secret, .. } = backup.ok_or_else(|| {
                 other("the directory does not contain a valid restored NeuVector backup")
             })?;
-            // As a file, so that it is held to the same.
+            // Round-trip through the file format to apply the same validation.
             return Ok(Self {
                 export: Export::read(&export.gzip()).map_err(flawed(path))?,
                 secret,
@@ -135,10 +134,8 @@ impl Saved {
     }
 }
 
-/// Reads a store Secret as YAML or JSON, or mounted as a directory.
-///
-/// # Errors
-/// When it has no key.
+/// Reads a store Secret from a YAML or JSON file, or from a mounted directory. Fails if it has no
+/// keys.
 pub fn read_secret(path: &Path) -> Result<StoreSecret, FileError> {
     if !path.is_dir() {
         return StoreSecret::read(&read(InputLimit::SECRETS, path)?).map_err(flawed(path));
@@ -153,10 +150,8 @@ pub fn read_secret(path: &Path) -> Result<StoreSecret, FileError> {
     }
 }
 
-/// Reads `NAME:SECRET`, or what NeuVector answers when a key is made.
-///
-/// # Errors
-/// When the file has something else.
+/// Reads an API key, either as `NAME:SECRET` or as the JSON that NeuVector returns when it creates
+/// a key.
 pub fn read_api_key(path: &Path) -> Result<ApiKey, FileError> {
     let text = Zeroizing::new(
         proto_types::file_text(&read(InputLimit::CREDENTIAL, path)?).unwrap_or_default(),
@@ -173,10 +168,7 @@ pub fn read_api_key(path: &Path) -> Result<ApiKey, FileError> {
     })
 }
 
-/// Reads a password, which is the file's only line.
-///
-/// # Errors
-/// When the file has something else.
+/// Reads a password from a file that has exactly one line.
 pub fn read_password(path: &Path) -> Result<Zeroizing<String>, FileError> {
     let text = Zeroizing::new(
         proto_types::file_text(&read(InputLimit::CREDENTIAL, path)?).unwrap_or_default(),

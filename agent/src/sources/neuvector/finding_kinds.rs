@@ -1,5 +1,5 @@
-//! What is told of a NeuVector alone. The subject is its source's name in `agent.toml`. Of its controllers the same is
-//! told as of any that are watched over.
+//! Finding kinds specific to NeuVector. Their subject is the source name in `agent.toml`.
+//! Controller problems use the findings shared by all monitored servers.
 
 proto_types::finding_kinds! {
     /// A key in NeuVector's store Secret differs from the key with the same number in the previous

@@ -1,4 +1,6 @@
-//! An import, polled to its end. It is no transaction, and its `done` proves nothing: a second export does.
+//! Uploads a configuration to NeuVector and polls the import until it ends. An import is not
+//! transactional, and the status `done` does not guarantee success: only a second export verifies
+//! it.
 
 use std::time::{Duration, Instant};
 
@@ -9,29 +11,31 @@ use serde_json::Value;
 use super::api::{CONFIG, Controller, Credential, is_unknown};
 use crate::archives::{Answer, ServerError};
 
-/// A controller holds each poll of a running import for two seconds besides.
+/// Delay between polls. The controller also holds each poll of a running import for two seconds.
 const PAUSE: Duration = Duration::from_millis(200);
-/// After an upload that broke, the next is refused for half a minute.
+/// Retry limit for uploads. After an interrupted upload, the controller refuses new ones for 30
+/// seconds.
 const BUSY_MAX: Duration = Duration::from_secs(45);
-/// Between the purge and the writing of the API keys none of them is known.
+/// Time limit for rejected polls. No API key is valid between the purge and the import of the keys.
 const SHUT_OUT_MAX: Duration = Duration::from_secs(10);
 const SILENT_MAX: Duration = Duration::from_secs(60);
-/// Each sealed field costs a controller a tenth of a second, during which it tells of no progress.
+/// Time limit without progress. Each encrypted field takes the controller 0.1 seconds, during which
+/// it reports no progress.
 const STALLED_MAX: Duration = Duration::from_secs(15 * 60);
 
-/// How an import ended, as far as its controller says.
+/// Outcome of an import, as reported by the controller.
 pub(super) enum Ending {
     Done,
-    /// Nobody may ask any more.
+    /// No credential is accepted anymore, so the status cannot be queried.
     Unknown,
-    /// With some of it written, or none.
+    /// The import failed, and may have been partially applied.
     Failed(String),
 }
 
-/// `keys`: others that may know how it goes, for it ends every session and replaces the API keys.
+/// Runs an import. `keys` are fallback credentials for polling, because an import ends every
+/// session and replaces the API keys.
 ///
-/// # Errors
-/// When it was not begun, or may still run.
+/// An error means that the import did not start or may still be running.
 pub(super) async fn import(
     controller: &Controller,
     by: &Credential,
@@ -41,7 +45,7 @@ pub(super) async fn import(
 ) -> Result<Ending, ServerError> {
     let (file, began) = (export.gzip(), Instant::now());
     let task: Value = loop {
-        // As a raw body it would lose its blank lines, and with them the order of keys and values.
+        // A raw body would lose its blank lines, which breaks the alternation of keys and values.
         let request = controller.call(Method::POST, CONFIG, by);
         let request = request.file("configuration", "NV.conf.gz", file.clone());
         let request =
@@ -53,7 +57,7 @@ pub(super) async fn import(
         tokio::time::sleep(PAUSE * 10).await;
     };
     let text = |name: &str| task["data"][name].as_str().unwrap_or_default().to_owned();
-    // The temporary token last: once used, it ends with all other sessions.
+    // Try the temporary token last: once used, it expires along with all other sessions.
     let temporary = Credential::Session(text("temp_token").into());
     let others = keys.iter().cloned().map(Credential::Key).chain([temporary]);
     let credentials: Vec<Credential> = [by.clone()].into_iter().chain(others).collect();
@@ -91,7 +95,8 @@ async fn follow(
         if task["percentage"] != percentage {
             (moved, percentage) = (heard, task["percentage"].clone());
         }
-        // `no_response` is neither end: a second import would be taken, and run beside this one.
+        // `no_response` is not a final status: a second import would be accepted and run
+        // concurrently with this one.
         if moved.elapsed() > STALLED_MAX {
             let why = format!(
                 "the import has been stuck at {percentage}% for {} s",
@@ -102,7 +107,7 @@ async fn follow(
     }
 }
 
-/// None where no credential is known.
+/// Polls the import status. Returns `None` if no credential is accepted.
 async fn poll(
     controller: &Controller,
     id: &str,

@@ -1,5 +1,5 @@
-//! An export as the items of a source: a file for each key, its header, its store Secret and the agent's API keys.
-//! `docs/formats.md` has them.
+//! Maps a NeuVector export to backup items: one file each for every key, the header, the store
+//! Secret and the agent's API keys. See `docs/formats.md`.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -20,7 +20,7 @@ pub(super) const HEADER: &str = "header.json";
 pub(super) const SECRET: &str = "store-secret.json";
 const API_KEY: &str = "api-key";
 const ADMIN_KEY: &str = "admin-key";
-/// The attribute of the root.
+/// Name of the root item's attribute that holds the installation metadata.
 const INSTALLATION: &str = "installation";
 
 /// Configuration keys count toward a mass loss, grouped by endpoint.
@@ -35,21 +35,24 @@ pub(super) const LOSS_RULES: LossRules = LossRules {
     is_stream: false,
 };
 
-/// What the root of such a source tells, which is known without opening any content.
+/// Metadata on the root item of a NeuVector source. It can be read without decrypting any item
+/// content.
 #[derive(Clone, Default, Serialize, Deserialize)]
 pub(super) struct Installation {
     #[serde(flatten)]
     pub(super) route: Route,
-    /// The UID of its cluster's `kube-system`.
+    /// UID of the cluster's `kube-system` namespace.
     pub(super) cluster: String,
-    /// Of the store Secret beside it, by the numbers of its keys.
+    /// Fingerprints of the backed-up store Secret's keys, by key number.
     pub(super) marks: BTreeMap<String, String>,
-    /// Whether the backup that read it proved it. Points that take it over while the source is out of reach do not say.
+    /// Whether the source was complete in the backup that read it. Later backups that carry it over
+    /// while the source is unreachable do not record this.
     pub(super) is_proved: bool,
 }
 
 impl Installation {
-    /// Of the root of such a source; none of all other items.
+    /// Parses the metadata from the root item of a NeuVector source. Returns `None` for any other
+    /// item.
     pub(super) fn of(item: &Item) -> Option<Self> {
         let is_root = item.kind == ItemKind::Record && item.key.path.is_empty();
         serde_json::from_slice(attribute(item, INSTALLATION).filter(|_| is_root)?).ok()
@@ -60,18 +63,18 @@ impl Installation {
     }
 }
 
-/// The key that an item is.
+/// Returns the NeuVector key that an item stores.
 pub(super) fn key_of(item: &Item) -> Option<String> {
     endpoint::key_of(std::str::from_utf8(&item.key.path).ok()?)
 }
 
-/// Whether an item is called as a key of NeuVector is.
+/// Returns whether an item's path is that of a NeuVector key.
 #[must_use]
 pub fn is_key(item: &Item) -> bool {
     item.kind == ItemKind::File && key_of(item).is_some_and(|key| endpoint::of_key(&key).is_some())
 }
 
-/// All that is kept of a NeuVector.
+/// The backed-up data of one NeuVector installation.
 #[derive(Clone)]
 pub(super) struct Backup {
     pub(super) export: Export,
@@ -81,14 +84,15 @@ pub(super) struct Backup {
 }
 
 impl Backup {
-    /// Of the files of such a source, by their paths; none where they are not such.
+    /// Builds a backup from a source's files, indexed by path. Returns `None` if they are not a
+    /// NeuVector backup.
     pub(super) fn of_files(files: &BTreeMap<String, Zeroizing<Vec<u8>>>) -> Option<Self> {
         let text = |bytes: &[u8]| proto_types::file_text(bytes).map(|text| text.trim().to_owned());
         let header: Header = serde_json::from_str(&text(files.get(HEADER)?)?).ok()?;
         let mut pairs = BTreeMap::new();
         for (path, bytes) in files {
             if let Some(key) = endpoint::key_of(path) {
-                // A line's end within it would make a key of the rest.
+                // A line break in a value would cause the rest to be parsed as a key.
                 pairs.insert(key, text(bytes)?.replace(['\r', '\n'], " "));
             }
         }
@@ -102,15 +106,15 @@ impl Backup {
     }
 }
 
-/// The items of one export.
+/// A source that serves the items of one export.
 pub(super) struct Taken {
     name: String,
     root: Vec<Xattr>,
     files: BTreeMap<Vec<u8>, (Place, Zeroizing<Vec<u8>>)>,
-    /// Paths of the keys with fields under the vendor's fixed key.
+    /// Paths of the keys that have fields encrypted with the vendor's fixed key.
     fixed: BTreeSet<Vec<u8>>,
     troubles: Troubles,
-    /// Paths of which the last point's items stay.
+    /// Paths whose items are carried over from the previous backup.
     staying: Vec<String>,
 }
 
@@ -122,7 +126,7 @@ impl Taken {
             [(ABOUT, about), (INSTALLATION, serde_json::to_vec(installation).unwrap_or_default())];
         let root = root.map(|(name, value)| Xattr { name: name.into(), value }).to_vec();
         let line = |text: &str| Zeroizing::new([text, "\n"].concat().into_bytes());
-        // With its time, no export would be as the one before.
+        // Drop the timestamp, or every export would differ from the previous one.
         let header = Header { created_at: String::new(), ..export.header };
         let header = line(&serde_json::to_string(&header).unwrap_or_default());
         let mut files = BTreeMap::from([(HEADER.into(), (Place::Config, header))]);
@@ -140,7 +144,8 @@ impl Taken {
             if Field::within(&key, &value).iter().any(|field| field.seal == Seal::Fixed) {
                 fixed.insert(path.clone());
             }
-            // Hashes of passwords are in users, and tokens in the addresses of webhooks.
+            // Non-policy keys are secret: users contain password hashes, and webhook URLs contain
+            // tokens.
             let is_policy = endpoint::of_key(&key).is_some_and(|of| of.is_open());
             files.insert(
                 path,
@@ -151,17 +156,17 @@ impl Taken {
         Self { name, root, files, fixed, troubles, staying }
     }
 
-    /// `why` is for this machine's owner.
+    /// Records an issue. `why` is local detail for the administrator of this machine.
     pub(super) fn add_trouble(&mut self, trouble: Trouble, why: String) {
         self.troubles.push((trouble, why.into_bytes()));
     }
 
-    /// What the last point has at and below a path stays, where this has nothing.
+    /// Carries over the previous backup's items at and below `path`, unless this export has them.
     pub(super) fn keep_last(&mut self, path: String) {
         self.staying.push(path);
     }
 
-    /// What is at a path, and what it is compared by.
+    /// Returns the content at a path and the metadata used to detect changes.
     fn end(&self, path: &[u8]) -> Option<(Zeroizing<Vec<u8>>, End)> {
         let version = |parts: &[&[u8]]| {
             let digest = blake3::hash(&parts.concat());
@@ -173,7 +178,7 @@ impl Taken {
             return Some((Zeroizing::default(), end));
         }
         let (place, bytes) = self.files.get(path)?;
-        // What can be guessed leaves no hash on this machine's disk.
+        // Do not write hashes of guessable secrets to the local disk.
         let version = if *place == Place::Config { version(&[bytes]) } else { None };
         Some((bytes.clone(), End::of(version)))
     }

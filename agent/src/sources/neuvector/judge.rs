@@ -1,4 +1,5 @@
-//! What is to be told of the store Secret, and of the admin's API key. Pure.
+//! Checks the store Secret and the admin API key, and returns the issues to report. Performs no
+//! I/O.
 
 use std::collections::BTreeMap;
 
@@ -8,26 +9,29 @@ use super::items::Installation;
 use super::troubles as trouble;
 use crate::sources::Trouble;
 
-/// A point is of use for longer than this, and its key should be.
+/// Minimum remaining lifetime of the admin key. Backups stay useful for longer than this, so the
+/// key should too.
 const KEY_LASTS_SECONDS: u64 = 30 * 24 * 60 * 60;
 
-/// What a backup saw of the store Secret.
+/// Result of reading the store Secret during a backup.
 pub(super) enum Sight {
     Forbidden,
-    /// It is not there, or has no key.
+    /// The Secret does not exist or has no keys.
     Absent,
     Read(StoreSecret),
 }
 
-/// What follows from it.
+/// Result of checking the store Secret.
 #[derive(Debug, PartialEq, Eq)]
 pub(super) struct Judged {
     pub(super) troubles: Vec<Trouble>,
-    /// Whether the last point's Secret is kept in its place: that may open what this does not.
+    /// Whether to keep the previous backup's Secret instead, because it may decrypt fields that the
+    /// live one cannot.
     pub(super) keeps_last: bool,
 }
 
-/// `last`: the marks of the last point's Secret. `is_needed`: whether the version has one.
+/// Checks the store Secret. `last` holds the key fingerprints from the previous backup, and
+/// `is_needed` is whether this NeuVector version uses a store Secret.
 pub(super) fn secret(
     sight: &Sight,
     last: &BTreeMap<String, String>,
@@ -71,7 +75,8 @@ pub(super) fn secret(
     Judged { troubles, keeps_last: keeps_last && !last.is_empty() }
 }
 
-/// What is wrong with the best key at hand, and why; `now` in seconds since 1970.
+/// Returns the issue with the best available admin key and its cause, if any. `now` is in seconds
+/// since the Unix epoch.
 pub(super) fn admin_key(standing: Option<Standing>, now: u64) -> Option<(Trouble, &'static str)> {
     Some(match standing {
         Some(Standing::Admin(end)) if end.saturating_sub(now) > KEY_LASTS_SECONDS => return None,

@@ -1,5 +1,5 @@
-//! A NeuVector as a target. Keys that are chosen go back by a reduced import (`part`) or as objects of its REST API
-//! (`by_rest`); with nothing chosen, all of its configuration is replaced (`whole`).
+//! NeuVector restore target. A partial restore writes the selected keys with a reduced import or
+//! through the REST API. Without a selection, a full restore replaces the entire configuration.
 
 mod by_rest;
 mod lines;
@@ -27,40 +27,40 @@ use crate::restore::{Fit, Part, Policy, Request, Step, Target};
 use past::Past;
 use reach::Reach;
 
-/// A NeuVector. What is not said here is as the point has it.
+/// Options for restoring into NeuVector. Unset options default to the values in the backup.
 pub struct NeuVector {
-    /// Its cluster.
+    /// Connection to the target cluster.
     pub connection: Connection,
-    /// The name, in the kubeconfig, of the other cluster that the point may be restored into.
+    /// Kubeconfig name of a different cluster into which the backup may be restored.
     pub into_cluster: Option<String>,
-    /// Its namespace.
+    /// NeuVector's namespace.
     pub namespace: Option<String>,
-    /// Of its controllers.
+    /// Controller addresses.
     pub addresses: Vec<String>,
-    /// How they are known.
+    /// TLS settings for verifying the controllers.
     pub tls: TlsFiles,
-    /// One that they know now, beside the point's.
+    /// A currently valid API key, used in addition to those in the backup.
     pub key: Option<ApiKey>,
-    /// A user that they know now, with the password.
+    /// A currently valid user name and password.
     pub login: Option<(String, Zeroizing<String>)>,
-    /// Whether a part goes back as objects of the REST API, which logs nobody out.
+    /// Whether a partial restore uses the REST API, which keeps users logged in.
     pub keeps_sessions: bool,
-    /// Whether custom resources that were made after the point are left out, where the cluster has lost them.
+    /// Whether to skip lost custom resources that were created after the backup.
     pub leaves_newer: bool,
-    /// How long controllers are waited for.
+    /// How long to wait for the controllers.
     pub wait: Duration,
-    /// From how long on an export is taken again.
+    /// An export that takes at least this long is retried.
     pub slow: Duration,
-    /// Who restores.
+    /// Initiator of the restore.
     pub restorer: Restorer,
 }
 
-/// Who restores.
+/// Initiator of a NeuVector restore.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Restorer {
-    /// A person, who decides what gives way.
+    /// A user, who decides what may be overwritten.
     Person,
-    /// The agent by itself, over nothing but what is empty.
+    /// The agent's automatic restore, which writes only to empty controllers.
     Agent(Try),
 }
 

@@ -1,4 +1,4 @@
-//! The rights that a NeuVector's source needs in its cluster, and no others. Pure.
+//! Generates the minimal RBAC objects that a NeuVector source needs. Performs no I/O.
 
 use agent_neuvector::SECRET_NAME;
 use serde_json::{Value, json};
@@ -17,7 +17,7 @@ fn rule(group: &str, resource: &str, names: &[&str], verbs: &[&str]) -> Value {
     rule
 }
 
-/// A role in its namespace and one in the cluster, with their bindings, for the source of this name.
+/// Returns a Role, a ClusterRole and their bindings for the named source.
 #[must_use]
 pub fn rights(source: &str, config: &NeuVectorConfig, account: &Account) -> Vec<Value> {
     let certificate = config.certificate_secret.as_deref().unwrap_or(CERTIFICATE_SECRET);
@@ -37,7 +37,7 @@ pub fn rights(source: &str, config: &NeuVectorConfig, account: &Account) -> Vec<
             rule("", "secrets", &[SECRET_NAME], &["update"]),
             rule("", "secrets", &[INIT], &["get", "patch", "update"]),
             rule("", "configmaps", &[CUSTOM_RULES, INIT], &["get", "patch", "update"]),
-            // By its name nothing can be made that is not there yet.
+            // RBAC cannot restrict `create` by resource name.
             rule("", "secrets", &[], &["create"]),
             rule("", "configmaps", &[], &["create"]),
         ]);
@@ -45,7 +45,7 @@ pub fn rights(source: &str, config: &NeuVectorConfig, account: &Account) -> Vec<
         around.extend([
             rule(GROUP, "*", &[], &writes),
             rule("apiextensions.k8s.io", "customresourcedefinitions", &[], &writes),
-            // Those of its rules.
+            // The namespaces that NeuVector's rules refer to.
             rule("", "namespaces", &[], &writes),
         ]);
     }

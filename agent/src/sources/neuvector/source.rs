@@ -1,4 +1,5 @@
-//! One backup of a NeuVector: its store Secret, its export, the Secret again, and whether that opens every field.
+//! Backs up NeuVector: reads the store Secret before and after the export, and checks that it
+//! decrypts every field.
 
 use std::collections::BTreeSet;
 use std::sync::PoisonError;
@@ -46,7 +47,8 @@ pub(super) async fn take(
         .extend(judged.troubles.into_iter().map(|trouble| (trouble, fields_of(trouble, &verdict))));
     found.extend(of_doubt(&doubt));
     found.extend(of_resources(&backup.export, &cluster, opening));
-    // What a controller left out was not deleted. It leaves out all of an endpoint or nothing; REST lists lag.
+    // An endpoint that the controller omitted was not deleted. A controller omits whole endpoints
+    // only, and the REST lists can lag.
     let missed =
         doubt.lacking.iter().chain(&doubt.lost).filter(|name| !backup.export.has_endpoint(name));
     let mut left_out: Vec<String> = missed.map(|name| endpoint::path_of(name)).collect();
@@ -72,7 +74,7 @@ async fn attempt(
     is_last: bool,
 ) -> Result<(Export, Doubt, Sight), Miss> {
     let controllers = cluster.controllers(&cluster.pods().await?).await?;
-    // Not waited for: that they have stopped is to be told within seconds.
+    // Do not wait for the controllers: an outage must be reported within seconds.
     let controller = Controller::first(controllers).await?;
     let controller =
         controller.ok_or_else(|| Miss::Other(Code::Unavailable, cluster.none_runs()))?;
@@ -82,7 +84,7 @@ async fn attempt(
         Taking { controller: &controller, by: &by, is_policy_only, known, slow: config.slow };
     let (export, doubt) = taking.export().await?;
     let after = look(cluster).await?;
-    // A rotation only adds a key.
+    // Key rotation only adds a key, so it does not invalidate the export.
     let is_steady = match (&before, &after) {
         (Sight::Read(before), Sight::Read(after)) => {
             after.union(before).is_ok_and(|both| both == *after)
@@ -105,7 +107,7 @@ async fn look(cluster: &Cluster) -> Result<Sight, ApiFailure> {
     }
 }
 
-/// Opens every field, and keeps the admin's key if the export knows it. Blocking.
+/// Decrypts every field, and keeps the admin API key if the export contains it. Blocks the thread.
 fn prove(mut backup: Backup, config: &NeuVectorConfig, now: u64) -> (Backup, Verdict, Found) {
     let mut opener = config.opener.lock().unwrap_or_else(PoisonError::into_inner);
     opener.use_only(&backup.secret);
@@ -114,7 +116,7 @@ fn prove(mut backup: Backup, config: &NeuVectorConfig, now: u64) -> (Backup, Ver
         Ok(named) => named,
         Err(error) => return (backup, verdict, vec![(troubles::NO_ADMIN_KEY, error.to_string())]),
     };
-    // The policy alone has no API keys, and replaces none.
+    // A policy-only export has no API keys, and importing it replaces none.
     if config.is_policy_only {
         return (Backup { admin_key: named, ..backup }, verdict, Vec::new());
     }
@@ -126,7 +128,7 @@ fn prove(mut backup: Backup, config: &NeuVectorConfig, now: u64) -> (Backup, Ver
     (backup, verdict, trouble.map(|(trouble, why)| (trouble, why.to_owned())).into_iter().collect())
 }
 
-/// The fields that a trouble is about.
+/// Lists the fields that an issue affects.
 fn fields_of(trouble: Trouble, verdict: &Verdict) -> String {
     let is_of_fields = [troubles::DAMAGED, troubles::SECRET_WRONG].contains(&trouble);
     let fields = verdict.shut().filter(|_| is_of_fields);
@@ -143,7 +145,8 @@ fn of_doubt(Doubt { lacking, lost, took }: &Doubt) -> Found {
     all.into_iter().filter(|(_, why)| !why.is_empty()).collect()
 }
 
-/// Custom resources are objects of the cluster: a Kubernetes source puts them into the same point.
+/// Checks that the custom resources are backed up. They are Kubernetes objects, so a Kubernetes
+/// source must add them to the same backup.
 fn of_resources(export: &Export, cluster: &Cluster, opening: &Opening<'_>) -> Found {
     let kinds = [(GROUP, "NvSecurityRule"), ("apiextensions.k8s.io", "CustomResourceDefinition")];
     let takes_them = |(_, source): (&str, &KubernetesConfig)| {

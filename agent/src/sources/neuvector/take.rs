@@ -1,5 +1,5 @@
-//! An export that is not known to lack anything. A controller that misses a lock leaves out the endpoint, answers 200,
-//! and logs a success.
+//! Takes a NeuVector export, and retries while it looks incomplete. A controller that fails to get
+//! a lock omits the endpoint, but still returns 200 and logs a success.
 
 use std::collections::BTreeSet;
 use std::time::{Duration, Instant};
@@ -10,13 +10,13 @@ use serde_json::Value;
 use super::api::{Controller, Credential};
 use crate::archives::Miss;
 
-/// So long a controller waits for a lock before it goes on without.
+/// How long a controller waits for a lock before it skips the endpoint.
 pub(super) const LOCK_WAIT: Duration = Duration::from_secs(20);
 const AGAIN_MAX: u32 = 3;
 const PAUSE: Duration = Duration::from_millis(400);
 
-/// Endpoints that may be empty: how their keys begin, the REST list that shows the same, and its field with the rest
-/// of a key.
+/// Endpoints that may be empty. Each entry has the key prefix, the path of the matching REST list,
+/// and the list field that holds the rest of the key.
 const LISTS: [[&str; 3]; 7] = [
     ["user_role/", "/v1/user_role", "name"],
     ["apikey/", "/v1/api_key", "apikey_name"],
@@ -27,19 +27,19 @@ const LISTS: [[&str; 3]; 7] = [
     ["script/", "/v1/custom_check", "group"],
 ];
 
-/// Why an export may lack something.
+/// Signs that an export may be incomplete.
 #[derive(Debug, Default)]
 pub(super) struct Doubt {
-    /// Endpoints that always have a key, and have none.
+    /// Endpoints that must have keys but have none.
     pub(super) lacking: Vec<&'static str>,
-    /// Others, which lack keys that the controller has.
+    /// Other endpoints that are missing keys which the controller has.
     pub(super) lost: Vec<&'static str>,
-    /// How long it took, if that was long enough for a missed lock.
+    /// Duration of the export, if it was long enough to suggest a lock timeout.
     pub(super) took: Option<Duration>,
 }
 
 impl Doubt {
-    /// In words; none where there is no doubt.
+    /// Describes the problem, or returns `None` if the export looks complete.
     pub(super) fn words(&self) -> Option<String> {
         let missing = [&self.lacking[..], &self.lost].concat().join(", ");
         match (missing.is_empty(), self.took) {
@@ -52,18 +52,18 @@ impl Doubt {
     }
 }
 
-/// How exports are taken.
+/// Parameters for taking an export.
 pub(super) struct Taking<'a> {
     pub(super) controller: &'a Controller,
     pub(super) by: &'a Credential,
     pub(super) is_policy_only: bool,
-    /// Keys that were there before.
+    /// Keys that are known to have existed before.
     pub(super) known: &'a BTreeSet<String>,
     pub(super) slow: Duration,
 }
 
 impl Taking<'_> {
-    /// The first of which there is no doubt, or the last.
+    /// Returns the first export that looks complete, or the last attempt.
     pub(super) async fn export(&self) -> Result<(Export, Doubt), Miss> {
         let mut again = 0;
         loop {
@@ -95,7 +95,7 @@ impl Taking<'_> {
                 |key: &&String| key.starts_with(start) && !export.pairs.contains_key(*key);
             let gone: BTreeSet<&str> =
                 self.known.iter().filter(is_gone).map(|key| &key[start.len()..]).collect();
-            // The key that it was taken with is surely there.
+            // The API key that authenticated the export must exist.
             if own.iter().any(|key| is_gone(&key))
                 || !gone.is_empty()
                     && self.listed(path, field).await?.iter().any(|name| gone.contains(&**name))
@@ -106,7 +106,8 @@ impl Taking<'_> {
         Ok(lost)
     }
 
-    /// Nothing, where the role may not see the list or the version has none.
+    /// Returns the names in a REST list. The result is empty if the role cannot read the list or
+    /// this version does not have it.
     async fn listed(&self, path: &str, field: &str) -> Result<Vec<String>, Miss> {
         let answer = self.controller.call(http::Method::GET, path, self.by).send().await?;
         if answer.status == http::StatusCode::FORBIDDEN || answer.is_not_found() {

@@ -1,5 +1,5 @@
-//! The fields in which two values of a key differ. Values are shown of the policy alone: others hold hashes of
-//! passwords, and tokens. Pure.
+//! Field-level diff of two values of a NeuVector key. Values are shown only for policy keys,
+//! because others contain password hashes and tokens. Performs no I/O.
 
 use agent_neuvector::{Change, Field, Opener, StoreSecret, changes, endpoint};
 use serde_json::Value;
@@ -13,7 +13,7 @@ pub(super) static TELLING: Telling = Telling {
     knows: |item, root| is_key(item) && root.and_then(Installation::of).is_some(),
     beside: &[SECRET],
     tell,
-    // A rule, its groups and its place in the list change together.
+    // A rule, its groups and its position in the list change together.
     home: |item, _| {
         let section = key_of(item).and_then(|key| endpoint::of_key(&key)).map(|of| of.section);
         Home { within: section.map(str::to_owned), app: None }

@@ -1,4 +1,4 @@
-//! What can be wrong with a NeuVector.
+//! Issues that a NeuVector source can report.
 
 use super::finding_kinds as finding;
 use crate::sources::{Details, Trouble};

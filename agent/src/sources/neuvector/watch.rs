@@ -1,5 +1,5 @@
-//! NeuVector's controllers, watched over as any are. What they cannot do without is in no object of the cluster: they
-//! are asked whether they have it.
+//! Monitors NeuVector's controllers for lost state. Their configuration is not stored in Kubernetes
+//! objects, so the monitor queries their API.
 
 use std::sync::Arc;
 
@@ -50,7 +50,8 @@ pub(super) fn guard(config: &NeuVectorConfig, watch: &Watch<'_>) -> Box<dyn Guar
 }
 
 impl State {
-    /// Empty: each controller waits for its first login, and none knows a key of the agent's. Neither alone is enough.
+    /// Queries the controllers. They count as empty only if all of them are waiting for the first
+    /// login and none knows an API key of the agent.
     async fn ask(&self) -> Result<Objects, Miss> {
         let files = [&self.config.api_key_file].into_iter().chain(&self.config.admin_key_file);
         let keys: Vec<ApiKey> = files.filter_map(|file| read_api_key(file).ok()).collect();

@@ -1,4 +1,5 @@
-//! What is asked of Vault whatever for: how a node stands, who leads, and what a token may.
+//! Vault API calls shared by backup and restore: seal status, leader discovery and token
+//! capabilities.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicUsize, Ordering};
@@ -15,24 +16,24 @@ use crate::archives::{Endpoint, Miss, Server, ServerError, Token};
 
 pub(super) const SNAPSHOT: &str = "sys/storage/raft/snapshot";
 pub(super) const FORCE: &str = "sys/storage/raft/snapshot-force";
-/// Behind one address there may be several nodes: so often another connection is tried.
+/// Number of connections to try when several nodes may be behind one address.
 const DRAWS_MAX: usize = 16;
 
-/// How a Vault is reached.
+/// The endpoints of a Vault cluster.
 #[derive(Clone, Default)]
 pub(super) struct Nodes {
-    /// Any of them may answer.
+    /// Any of these endpoints may respond.
     pub(super) endpoints: Vec<Endpoint>,
-    /// A name that their certificates have, whatever else they have.
+    /// Service host name, which every node's certificate includes.
     service: Option<String>,
-    /// Where their pods are.
+    /// Namespace of the Vault pods.
     namespace: Option<String>,
-    /// Which is asked first. A leader that was paused may say for good that it leads, and take no write: so each time
-    /// another one.
+    /// Rotates the endpoint that is tried first. A leader that was paused can claim leadership
+    /// indefinitely while it accepts no writes.
     turn: Arc<AtomicUsize>,
 }
 
-/// What `sys/seal-status` says.
+/// Response of `sys/seal-status`.
 #[derive(Clone, Deserialize)]
 pub(super) struct Standing {
     pub(super) initialized: bool,
@@ -56,31 +57,32 @@ pub(super) struct Standing {
 }
 
 impl Standing {
-    /// Whether unseal keys open it. Where a key service does, older versions name the kind of their recovery keys.
+    /// Returns whether Vault is unsealed with Shamir keys. With auto-unseal, older versions report
+    /// the type of their recovery keys as the seal type.
     pub(super) fn is_shamir(&self) -> bool {
         self.seal == "shamir" && !self.recovery_seal
     }
 }
 
-/// What `sys/leader` says.
+/// Response of `sys/leader`.
 #[derive(Clone, Default, Deserialize)]
 #[serde(default)]
 struct Leader {
     is_self: bool,
-    /// Names one term of office.
+    /// Identifies one leadership term.
     active_time: String,
     leader_address: String,
     leader_cluster_address: String,
 }
 
-/// A node that answers.
+/// A reachable Vault node.
 #[derive(Clone)]
 pub(super) struct Node {
     pub(super) server: Server,
     pub(super) standing: Standing,
 }
 
-/// The node that leads.
+/// The active (leader) node.
 pub(super) struct Active {
     pub(super) server: Server,
     said: Leader,
@@ -92,7 +94,7 @@ impl Node {
         Ok(&self.standing)
     }
 
-    /// Refuses one that serves nothing.
+    /// Fails if the node is uninitialized or sealed.
     pub(super) fn open(self) -> Result<Self, Miss> {
         let address = self.server.address();
         match self.standing {
@@ -106,7 +108,7 @@ impl Node {
 }
 
 impl Nodes {
-    /// At these addresses, or where there are none at that of `endpoint`.
+    /// Uses the given addresses, or the address of `endpoint` if there are none.
     pub(super) fn new(
         endpoint: &Endpoint,
         addresses: &[String],
@@ -121,7 +123,8 @@ impl Nodes {
         Self { endpoints, service, namespace, turn: Arc::default() }
     }
 
-    /// By the name in its address, or else by one that the others are known by.
+    /// Connects to a node. If that fails over TLS, retries with the Service name or the first
+    /// endpoint's host as the server name.
     pub(super) async fn reach(&self, endpoint: &Endpoint) -> Result<Node, ServerError> {
         let ask = async |endpoint: &Endpoint| {
             let server = Server::new(endpoint, Product::Vault).await?;
@@ -142,7 +145,7 @@ impl Nodes {
         }
     }
 
-    /// The first that is unsealed.
+    /// Returns the first unsealed node.
     pub(super) async fn any(&self) -> Result<Node, Miss> {
         self.first(async |endpoint| self.reach(endpoint).await?.open()).await
     }
@@ -153,7 +156,7 @@ impl Nodes {
         for endpoint in self.endpoints.iter().cycle().skip(turn).take(count) {
             match ask(endpoint).await {
                 Ok(found) => return Ok(found),
-                // One that answers says more than one that does not.
+                // Prefer the error from a node that responded.
                 Err(Miss::Server(_)) if miss.is_some() => {}
                 Err(other) => miss = Some(other),
             }
@@ -162,7 +165,8 @@ impl Nodes {
             .unwrap_or_else(|| ServerError::Config("no address is configured".to_owned()).into()))
     }
 
-    /// The leader, by its own word. A standby passes no snapshot on.
+    /// Finds the node that reports itself as the leader. Standby nodes do not forward snapshot
+    /// requests.
     pub(super) async fn active(&self) -> Result<Active, Miss> {
         self.first(async |endpoint| {
             let Active { server, said } = self.ask_leader(endpoint).await?;
@@ -200,8 +204,8 @@ impl Nodes {
         Ok(Active { server, said })
     }
 
-    /// Where a leader may be: where it says, or, in a cluster, at its pod's name within its namespace. A token that
-    /// is sent by TLS is never sent without.
+    /// Returns candidate addresses for the leader: its advertised address and, in Kubernetes, its
+    /// pod's DNS name. Never downgrades from HTTPS to HTTP, which would expose the token.
     fn addresses_of(&self, said: &Leader, asked: &Endpoint) -> Vec<String> {
         let Ok(asked_url) = asked.url() else { return Vec::new() };
         let [own, pod] =
@@ -220,11 +224,12 @@ impl Nodes {
 }
 
 impl Active {
-    /// Whether it has led without a break since it said so.
+    /// Returns whether the node has been the leader without interruption since it was found.
     pub(super) async fn still_leads(&self) -> Result<bool, ServerError> {
         for _ in 0..DRAWS_MAX {
             let now: Leader = self.server.look("sys/leader").await?.json()?;
-            // A standby behind the same address, which knows the same leader, says nothing either way.
+            // A response from a standby behind the same address is inconclusive if it names the
+            // same leader.
             if now.is_self || now.leader_address != self.said.leader_address {
                 return Ok(now.is_self && now.active_time == self.said.active_time);
             }
@@ -233,13 +238,14 @@ impl Active {
     }
 }
 
-/// A length of time as Vault writes it: seconds, or as `1h30m0s`.
+/// Parses a Vault duration: a number of seconds, or a string such as `1h30m0s`.
 pub(super) fn length(text: &str) -> Option<Duration> {
     let with_units = text.parse::<jiff::SignedDuration>().ok().map(|length| length.unsigned_abs());
     text.parse().map(Duration::from_secs).ok().or(with_units)
 }
 
-/// Whether a token has a capability on each of some paths; `None` where it may not ask.
+/// Returns whether a token has each `(capability, path)` pair, or `None` if it cannot query its
+/// capabilities.
 pub(super) async fn may<const N: usize>(
     server: &Server,
     token: &Token,
@@ -254,7 +260,7 @@ pub(super) async fn may<const N: usize>(
     }))
 }
 
-/// A write in a token's own corner, whose name is in clear in every snapshot that comes after it.
+/// An entry in the token's cubbyhole. Its name appears in plaintext in every later snapshot.
 pub(super) struct Canary<'a> {
     server: &'a Server,
     token: &'a Token,
@@ -262,7 +268,7 @@ pub(super) struct Canary<'a> {
 }
 
 impl<'a> Canary<'a> {
-    /// `None`: the token has no such corner.
+    /// Writes a canary. Returns `None` if the token cannot use a cubbyhole.
     pub(super) async fn write(
         server: &'a Server,
         token: &'a Token,
@@ -280,19 +286,20 @@ impl<'a> Canary<'a> {
         self.server.request(method, &format!("cubbyhole/{}", self.name), Some(self.token))
     }
 
-    /// Whether Vault says that it is not there, or knows its token no more, or has sealed itself.
+    /// Returns whether the canary is missing, its token is no longer valid, or Vault is sealed.
     pub(super) async fn is_gone(&self) -> bool {
         let answer = self.request(Method::GET).soon().send().await;
         answer.is_ok_and(|answer| matches!(answer.status.as_u16(), 403 | 404 | 503))
     }
 
-    /// Whether Vault still has it after so long.
+    /// Waits for `time`, and returns whether the canary still exists.
     pub(super) async fn stays(&self, time: Duration) -> bool {
         tokio::time::sleep(time).await;
         self.request(Method::GET).soon().send().await.is_ok_and(|answer| answer.status.is_success())
     }
 
-    /// Whether Vault could write that, as far as the token may ask. One that stays goes with its token.
+    /// Deletes the canary. Returns whether Vault processed the write or denied it with a client
+    /// error. A leftover canary is removed with its token.
     pub(super) async fn remove(&self, is_waited_for: bool) -> bool {
         let request = self.request(Method::DELETE);
         let answer = if is_waited_for { request } else { request.soon() }.send().await;

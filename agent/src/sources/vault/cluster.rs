@@ -1,4 +1,4 @@
-//! What a cluster has of a Vault: its AppBinding, its VaultServer, and the Secrets that they name.
+//! Access to a Vault's AppBinding, its VaultServer and the Secrets that they reference.
 
 use std::collections::BTreeMap;
 
@@ -26,7 +26,7 @@ pub(super) async fn binding(api: &Api, name: &BindingName) -> Result<Binding, Ap
     Ok(Binding::of(name, &found.ok_or_else(|| ApiFailure::Invalid(missing()))?))
 }
 
-/// A Vault in its cluster.
+/// A Vault's AppBinding and the connection to its Kubernetes cluster.
 pub(super) struct Cluster {
     api: Api,
     connection: Connection,
@@ -44,7 +44,7 @@ impl Cluster {
         Ok(Self { api, connection, name: name.clone(), binding })
     }
 
-    /// None of a Vault that KubeVault does not run.
+    /// Returns the VaultServer, or `None` if KubeVault does not manage this Vault.
     pub(super) async fn server(&self) -> Result<Option<VaultServer>, ApiFailure> {
         let Some(name) = &self.binding.server else { return Ok(None) };
         for version in ["v1alpha2", "v1alpha1"] {
@@ -81,7 +81,7 @@ impl Cluster {
         })
     }
 
-    /// The one that takes snapshots.
+    /// Returns the token for taking snapshots.
     pub(super) async fn token(&self) -> Result<Token, ApiFailure> {
         let Some((secret, key)) = &self.binding.token else {
             let words =
@@ -91,7 +91,7 @@ impl Cluster {
         self.token_in(secret, key).await
     }
 
-    /// An endpoint with what a Secret of TLS has.
+    /// Adds the client certificate and CA from a TLS Secret to an endpoint.
     pub(super) async fn with_tls(
         &self,
         mut endpoint: Endpoint,
@@ -106,13 +106,13 @@ impl Cluster {
         Ok(endpoint)
     }
 
-    /// The unsealer's Secret, as people write it.
+    /// Returns the display name of the unsealer's Secret.
     pub(super) fn keys_place(&self) -> Option<String> {
         let Unsealer::Secret(name) = &self.binding.unsealer else { return None };
         Some(format!("the Secret {}/{name}", self.name.namespace))
     }
 
-    /// The addresses of a VaultServer's pods, by its headless Service.
+    /// Returns the addresses of a VaultServer's pods under its headless Service.
     pub(super) fn pods(&self, server: &VaultServer) -> Vec<String> {
         let (name, namespace) = (&server.name, &self.name.namespace);
         let pod = |number| {
@@ -124,7 +124,8 @@ impl Cluster {
         (0..server.replicas).filter_map(pod).collect()
     }
 
-    /// What the unsealer's Secret has now, with the prefix that it has it under; none where that is no unseal key.
+    /// Reads the keys and their prefix from the unsealer's Secret. Returns `None` if it has no
+    /// unseal keys.
     async fn read_keys(&self) -> Result<Option<(Keys, Option<String>)>, ApiFailure> {
         let Unsealer::Secret(name) = &self.binding.unsealer else { return Ok(None) };
         let (place, data) = (self.keys_place().unwrap_or_default(), self.secret(name).await?);
@@ -133,7 +134,7 @@ impl Cluster {
             self.binding.key_prefix.as_ref().is_none_or(|prefix| entry(prefix, name).is_some())
         };
         for (name, value) in data.iter().flatten().filter(|(name, _)| is_own(name)) {
-            // The others may be enough.
+            // The remaining keys may still reach the threshold.
             if let Err(error) = keys.add_named(&place, name, &value.0) {
                 tracing::warn!(%error, "skipping an invalid unseal key");
             }
@@ -148,7 +149,7 @@ impl Cluster {
         Ok(self.read_keys().await?.map(|(keys, _)| keys))
     }
 
-    /// The same for who needs them. The error is for people.
+    /// Reads the unseal keys and their prefix, or returns a user-facing error if there are none.
     pub(super) async fn keys(&self) -> Result<(Keys, Option<String>), String> {
         let found = self.read_keys().await.map_err(|failure| failure.to_string())?;
         found.ok_or_else(|| match (&self.binding.unsealer, self.keys_place()) {
@@ -162,7 +163,7 @@ impl Cluster {
         })
     }
 
-    /// Gives the unsealer these keys in place of those that it has; what else its Secret holds stays.
+    /// Replaces the unseal keys in the unsealer's Secret, and keeps unrelated entries.
     pub(super) async fn put_keys(&self, file: &KeyFile) -> Result<(), ApiFailure> {
         let Unsealer::Secret(name) = &self.binding.unsealer else { return Ok(()) };
         let prefix = self.binding.key_prefix.as_ref().or(file.key_prefix.as_ref());

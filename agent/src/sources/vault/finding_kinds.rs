@@ -1,4 +1,4 @@
-//! What is told of a Vault alone. The subject is its source's name in `agent.toml`.
+//! Finding kinds specific to Vault. Their subject is the source name in `agent.toml`.
 
 proto_types::finding_kinds! {
     /// The unseal keys available to the agent do not decrypt the Vault snapshot. The snapshot is

@@ -1,5 +1,5 @@
-//! Unseal keys in files: those that people have, and the one that a point keeps, which has the form that `vault
-//! operator init -format=json` prints.
+//! Unseal key files: those supplied by users, and the one stored in a backup, which has the format
+//! of `vault operator init -format=json`.
 
 use std::path::{Path, PathBuf};
 
@@ -11,7 +11,7 @@ use zeroize::{Zeroize, ZeroizeOnDrop, Zeroizing};
 
 use crate::shown;
 
-/// The keys of one generation.
+/// The unseal keys of one key generation.
 #[derive(Clone, Default, Serialize, Deserialize, Zeroize, ZeroizeOnDrop)]
 pub(super) struct KeyFile {
     pub(super) unseal_keys_hex: Vec<String>,
@@ -19,13 +19,13 @@ pub(super) struct KeyFile {
     pub(super) unseal_threshold: u8,
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) root_token: Option<String>,
-    /// Under which an unsealer had them.
+    /// Prefix under which the unsealer stored the keys.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub(super) key_prefix: Option<String>,
 }
 
 impl KeyFile {
-    /// Of these shares, and the root token that stood among `keys`.
+    /// Creates a key file from `shares` and the root token in `keys`.
     pub(super) fn new(seal: &Seal, shares: &[Share], keys: &Keys, prefix: Option<String>) -> Self {
         Self {
             unseal_keys_hex: shares.iter().map(|share| share.hex().to_string()).collect(),
@@ -46,31 +46,31 @@ impl KeyFile {
         let root_token = self.root_token.clone().map(Zeroizing::new);
         let mut keys = Keys { root_token, ..Keys::default() };
         for (number, key) in (1..).zip(&self.unseal_keys_hex) {
-            // One that is none is missed when they are tried.
+            // An invalid key is skipped. Its absence shows when the keys are tried.
             let _ = keys.add_share(format!("key {number} of {place}"), key);
         }
         keys
     }
 }
 
-/// Why a file gave no keys.
+/// An error reading unseal keys from a file.
 #[derive(Debug, thiserror::Error)]
 pub enum KeyFileError {
-    /// It cannot be read.
+    /// The file cannot be read.
     #[error("cannot read {}: {source}", shown::path(path))]
     Read {
-        /// The file.
+        /// Path of the file.
         path: PathBuf,
-        /// What the system said.
+        /// The I/O error.
         source: std::io::Error,
     },
-    /// It has none.
+    /// The file contains no valid keys.
     #[error(transparent)]
     Keys(#[from] KeysError),
 }
 
 impl KeyFileError {
-    /// The stable code of this error.
+    /// Returns the stable error code.
     #[must_use]
     pub fn code(&self) -> Code {
         match self {
@@ -86,11 +86,8 @@ fn read(path: &Path) -> Result<Zeroizing<Vec<u8>>, KeyFileError> {
         .map_err(|source| KeyFileError::Read { path: path.to_owned(), source })
 }
 
-/// The keys in a file of any form that people have, or in the files of a directory: a mounted Secret, or what Stash
-/// keeps beside its snapshot.
-///
-/// # Errors
-/// When it cannot be read, or has none.
+/// Reads unseal keys from a file in any supported format, or from a directory such as a mounted
+/// Secret or the files that Stash stores next to its snapshot. Fails if there are no keys.
 pub fn read_keys(path: &Path) -> Result<Keys, KeyFileError> {
     let (mut keys, place) = (Keys::default(), shown::path(path));
     if !path.is_dir() {

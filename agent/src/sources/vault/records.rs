@@ -1,4 +1,5 @@
-//! What a point says of a Vault's mounts and secrets: names, versions and times, never values. Pure.
+//! Records that describe Vault mounts and secrets in a backup. They hold names, versions and
+//! timestamps, but never values. Performs no I/O.
 
 use agent_archive::Product;
 use agent_archive::vault::{Catalog, Mount, Outline, Secret, State};
@@ -18,11 +19,11 @@ pub(super) const LOSS_RULES: LossRules = LossRules {
     is_stream: false,
 };
 
-/// What the record of a secret begins with, and of one whose engine keeps versions.
+/// Prefixes of the record of a secret, and of a versioned secret.
 const SECRET: &str = "secret";
 const VERSIONS: &str = "secret, versions ";
 
-/// Of the Vault as a whole.
+/// Returns the description of the whole Vault.
 pub(super) fn about(outline: &Outline) -> String {
     format!("Vault, opened by {} of generation {}", outline.seal, outline.short_generation())
 }
@@ -36,31 +37,33 @@ pub(super) fn of_secret(secret: &Secret) -> Record {
     Record { of: Some(Product::Vault), about, mark: secret.mark, modified_ms: secret.updated_ms }
 }
 
-/// Whether an item is the record of a secret.
+/// Returns whether an item is the record of a secret.
 pub(super) fn is_secret(item: &Item) -> bool {
     archives::is_record_of(item, Product::Vault)
         && archives::about(item).is_some_and(|about| about.starts_with(SECRET))
 }
 
-/// What of a secret can come back.
+/// Which version of a secret can be restored.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Restorable {
-    /// All of it, as it is.
+    /// The secret can be restored as it is.
     Whole,
-    /// Its newest version is deleted or destroyed: this one is the newest with a value, and has to be named.
+    /// The newest version is deleted or destroyed. This is the newest version with a value, and it
+    /// must be requested explicitly.
     Version(u64),
-    /// All of its versions are destroyed.
+    /// All versions are destroyed.
     Nothing,
 }
 
-/// What a restore has to be told of an item; [`Restorable::Whole`] of all but some secrets.
+/// Returns the version that a restore must request. This is [`Restorable::Whole`] except for
+/// secrets whose newest version is deleted or destroyed.
 #[must_use]
 pub fn version_to_restore(item: &Item) -> Restorable {
     let about = archives::about(item).filter(|_| is_secret(item)).unwrap_or_default();
     about.strip_prefix(VERSIONS).map_or(Restorable::Whole, restorable)
 }
 
-/// Reads what [`Secret::versions_text`] wrote.
+/// Parses the output of [`Secret::versions_text`].
 fn restorable(versions: &str) -> Restorable {
     if versions.ends_with(|last: char| last.is_ascii_digit()) {
         return Restorable::Whole;
@@ -72,7 +75,7 @@ fn restorable(versions: &str) -> Restorable {
 
 fn of_mount(mount: &Mount) -> Record {
     let (about, mark) = match mount.kv_version {
-        // Its secrets speak for themselves.
+        // The secrets of a KV mount have their own records.
         Some(version) => (format!("mount of kv version {version}"), mount.mark),
         None if mount.is_restless() => (format!("mount of {}", mount.engine), Default::default()),
         None => {
@@ -82,7 +85,7 @@ fn of_mount(mount: &Mount) -> Record {
     Record { of: Some(Product::Vault), about, mark, modified_ms: None }
 }
 
-/// By their paths in Vault.
+/// Returns the records of all mounts and secrets, with their Vault paths.
 pub(super) fn all(catalog: &Catalog) -> impl Iterator<Item = (&str, Record)> {
     let mounts = catalog.mounts.iter().map(|mount| (mount.path.as_str(), of_mount(mount)));
     mounts.chain(catalog.secrets.iter().map(|(path, secret)| (path.as_str(), of_secret(secret))))

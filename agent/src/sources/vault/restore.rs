@@ -1,5 +1,5 @@
-//! A Vault as a target. Secrets that are chosen go back by its API (`secrets`); with nothing chosen, its whole state
-//! is replaced, or given to nodes that have none (`state`).
+//! Vault restore target. Selected secrets are restored through the Vault API. Without a selection,
+//! the snapshot replaces the entire state, or is loaded into uninitialized nodes.
 
 mod decide;
 mod kv;
@@ -24,26 +24,26 @@ use crate::kubernetes::Connection;
 use crate::opened::OpenedPoint;
 use crate::restore::{Fit, Part, Policy, Request, Step, Target};
 
-/// A Vault. What is not said here is as the point has it.
+/// Options for restoring into Vault. Unset options default to the values in the backup.
 #[derive(Default)]
 pub struct Vault {
-    /// Of one node, or of each.
+    /// Address of one node, or of every node.
     pub addresses: Vec<String>,
-    /// Its AppBinding, whose unsealer gets the keys of a whole state.
+    /// The target's AppBinding. In a full restore, its unsealer receives the unseal keys.
     pub app_binding: Option<BindingName>,
-    /// The cluster that has that.
+    /// Connection to the cluster that has the AppBinding.
     pub connection: Connection,
-    /// How it is known.
+    /// TLS settings.
     pub tls: TlsFiles,
-    /// None: the root token from beside the unseal keys.
+    /// Vault token. If `None`, the root token stored with the unseal keys is used.
     pub token: Option<Zeroizing<String>>,
-    /// Unseal keys beside those of the point.
+    /// Unseal keys to use in addition to those in the backup.
     pub keys: Keys,
-    /// A new file for the unseal keys of a whole state.
+    /// New file to which a full restore writes the unseal keys.
     pub keys_to: Option<PathBuf>,
-    /// Of each chosen secret; none: its newest.
+    /// Version of each selected secret to restore, or `None` for the newest.
     pub version: Option<u64>,
-    /// Whether it may be another Vault than the point's.
+    /// Whether the target may differ from the Vault that was backed up.
     pub may_be_another: bool,
 }
 

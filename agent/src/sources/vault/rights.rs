@@ -1,4 +1,5 @@
-//! The rights that a Vault's source needs in its cluster: to read the objects that its AppBinding names, and no others.
+//! Generates the minimal RBAC objects that a Vault source needs to read the objects that its
+//! AppBinding references.
 
 use std::collections::BTreeSet;
 
@@ -9,10 +10,8 @@ use super::binding::Unsealer;
 use super::cluster::{BINDINGS, Cluster, SERVERS};
 use crate::kubernetes::{Account, Api, ApiFailure, Connection};
 
-/// A role and its binding for the source of this name; nothing for one without an AppBinding.
-///
-/// # Errors
-/// When the AppBinding or its VaultServer cannot be read.
+/// Returns a Role and RoleBinding for the named source, or nothing if it has no AppBinding. Fails
+/// if the AppBinding or its VaultServer cannot be read.
 pub async fn rights(
     source: &str,
     config: &VaultConfig,
@@ -43,13 +42,13 @@ pub async fn rights(
         of_consul,
     ];
     let read: BTreeSet<&String> = read.into_iter().flatten().collect();
-    // A rule without names is for all.
+    // A rule without resource names would match every Secret.
     if !read.is_empty() {
         rules.push(rule(["", "secrets"], json!(read), &["get"]));
     }
     if let Some(keys) = keys.filter(|_| account.restores) {
         rules.push(rule(["", "secrets"], json!([keys]), &["get", "update"]));
-        // By its name nothing can be made that is not there yet.
+        // RBAC cannot restrict `create` by resource name.
         rules.push(json!({ "apiGroups": [""], "resources": ["secrets"], "verbs": ["create"] }));
     }
     Ok(account.role(&format!("{}-{source}", account.name), &name.namespace, &rules).to_vec())

@@ -1,4 +1,5 @@
-//! One backup of a Vault: where it is, its snapshot, its keys, and whether these open that.
+//! Backs up a Vault: locates it, takes a snapshot, reads the unseal keys, and verifies that they
+//! decrypt the snapshot.
 
 use std::time::Instant;
 
@@ -16,7 +17,7 @@ use crate::archives::{
 use crate::kubernetes::{Api, ApiFailure};
 use crate::sources::{Opening, SourceError, Trouble, consul};
 
-/// Where the snapshot comes from.
+/// The storage backend that provides the snapshot.
 enum Storage {
     Raft(Token),
     Consul { endpoint: Endpoint, token: Option<Token>, folder: String },
@@ -32,17 +33,17 @@ struct Vault<'a> {
     storage: Storage,
 }
 
-/// What the keys made of a snapshot.
+/// Result of decrypting a snapshot with the unseal keys.
 enum Proof {
     Opened(Box<Opened>, KeyFile),
     Not(Trouble, String),
 }
 
-/// What one attempt gave.
+/// Result of one snapshot attempt.
 struct Attempt {
     outline: Outline,
     proof: Proof,
-    /// Whether the token is known not to be able to restore.
+    /// Whether the token is known to lack permission to restore.
     is_too_weak: bool,
 }
 
@@ -95,7 +96,7 @@ impl<'a> Vault<'a> {
                     return Err(missed(Miss::Never(trouble, words)));
                 }
                 server = match found.server().await {
-                    // It only says how Vault is, and Vault can be asked.
+                    // The VaultServer provides only status here, and Vault can be queried directly.
                     Err(failure @ ApiFailure::Forbidden { .. })
                         if found.binding.backend != "consul" =>
                     {
@@ -129,8 +130,8 @@ impl<'a> Vault<'a> {
         Ok(Self { name, config, opening, cluster, server, nodes, storage })
     }
 
-    /// Waits until its VaultServer is ready. Says why it is not, if it is not by then, and what patience is left: a
-    /// Vault that lacks a node is backed up all the same, and needs it most.
+    /// Waits until the VaultServer is ready. Returns the reason if it is still not ready, and the
+    /// remaining wait time. A degraded Vault is backed up anyway, because it needs a backup most.
     async fn wait_for_operator(&mut self, patience: Patience) -> (Option<String>, Patience) {
         let (began, Self { name, opening, cluster, server, .. }) = (Instant::now(), self);
         let mut is_first = true;
@@ -155,7 +156,8 @@ impl<'a> Vault<'a> {
             Storage::Raft(token) => {
                 let active = self.nodes.active().await?;
                 if self.config.token_file.is_some() {
-                    // Nobody else keeps a periodic one alive; any other says no.
+                    // Nothing else renews a periodic token. Other tokens reject the renewal, which
+                    // is harmless.
                     let _ =
                         active.server.post("auth/token/renew-self", Some(token), &json!({})).await;
                 }
@@ -173,7 +175,8 @@ impl<'a> Vault<'a> {
             }
         };
         match self.prove(&outline).await {
-            // A rekey may have come between the snapshot and its sums, or not yet to where the keys are kept.
+            // A rekey may have happened between the snapshot and its checksums, or may not have
+            // reached the key store yet.
             Proof::Not(trouble, why)
                 if !is_last && [troubles::KEYS_WRONG, troubles::DAMAGED].contains(&trouble) =>
             {
@@ -183,7 +186,7 @@ impl<'a> Vault<'a> {
         }
     }
 
-    /// Keys are read after the snapshot, and taken only if they open it.
+    /// Reads the unseal keys after the snapshot, and accepts them only if they decrypt it.
     async fn prove(&self, outline: &Outline) -> Proof {
         if !outline.seal.is_shamir() {
             return Proof::Not(
@@ -239,7 +242,7 @@ impl<'a> Vault<'a> {
         origin
     }
 
-    /// Whether the last point has the keys of this generation.
+    /// Returns whether the previous backup has the keys of this generation.
     fn last_has_keys(&self, outline: &Outline) -> bool {
         let last = || self.opening.items.iter().filter(|item| item.key.source == self.name);
         let generation = last().find_map(Origin::of).and_then(|origin| origin.generation);

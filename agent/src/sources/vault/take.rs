@@ -1,5 +1,5 @@
-//! One snapshot of Vault's leader. Vault does not look whether it still leads, and answers 200 whatever follows: both
-//! are found out here.
+//! Takes and verifies a snapshot from Vault's leader. Vault does not check that it is still the
+//! leader, and returns 200 even if the snapshot then fails, so this module checks both.
 
 use std::path::Path;
 use std::time::Duration;
@@ -10,8 +10,11 @@ use http::Method;
 use super::api::{Active, Canary, SNAPSHOT};
 use crate::archives::{Miss, Token, blocking};
 
-/// A snapshot that is whole, of a node that led in one term of office from before its first byte until after its last.
-/// With `writes`, and a token that may, a majority confirms both: by a write before it, which it has, and one after.
+/// Takes an intact snapshot from a node that was the leader for the whole download, within one
+/// term.
+///
+/// If `writes` is set and the token allows it, two quorum writes confirm this: one before the
+/// snapshot, which the snapshot must contain, and one after it.
 pub(super) async fn attested(
     active: &Active,
     token: &Token,
@@ -26,7 +29,7 @@ pub(super) async fn attested(
     };
     let download =
         server.request(Method::GET, SNAPSHOT, Some(token)).download(directory, stall).await;
-    // One that was paused says for a moment longer that it leads, and gets no write through.
+    // A leader that was paused briefly keeps claiming leadership, but cannot commit a write.
     let has_majority = match &canary {
         Some(canary) => canary.remove(download.is_ok()).await,
         None => true,

@@ -1,4 +1,5 @@
-//! Which fields of a secret differ between two points, out of their snapshots; never a value. Pure.
+//! Field-level diff of a Vault secret between the snapshots of two backups. Never shows values.
+//! Performs no I/O.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,7 +21,7 @@ pub(super) static TELLING: Telling = Telling {
     knows: |item, _| is_secret(item),
     beside: &[SNAPSHOTS[0], SNAPSHOTS[1], KEYS],
     tell,
-    // Its mount, and the first folder in that.
+    // Group by the mount and its first folder.
     home: |item, _| in_folder(item, 2),
     home_reads: false,
 };
@@ -78,7 +79,7 @@ fn of_secret(old: &Secret, new: &Secret) -> Told {
     let others =
         others.into_iter().filter(|(_, differs)| *differs).map(|(line, _)| line.to_owned());
     let lines: Vec<String> = fields.chain(others).collect();
-    // The record tells what became of its versions.
+    // The record itself shows changes to the versions.
     match lines.is_empty() && old.versions_text() == new.versions_text() {
         true => Told::noted(Likeness::Differs, "only timestamps or older versions differ"),
         false => Told::of(lines),

@@ -1,5 +1,6 @@
-//! The state of a fleet that has kept everything for 200 days, made by the core's own `apply`. Its bundles
-//! have true headers and no content: coordinators never look at that.
+//! Generates the state of a fleet that has kept every backup for 200 days, using the state
+//! machine's `apply`. The bundles have valid headers and dummy content, which coordinators never
+//! read.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -25,24 +26,24 @@ use crate::strongroom::NODES;
 
 const CLUSTERS: u128 = 2000;
 pub(super) const POINTS: u64 = 200;
-/// So many points have the same content.
+/// Number of consecutive backups with the same content.
 const CHANGE_EVERY: u64 = 10;
 const DAY_MS: u64 = 86_400_000;
 const BODY_BYTES: usize = 1000;
-/// Beyond any that the fleet's own log has.
+/// An index beyond any in the fleet's real log.
 const FIRST_INDEX: u64 = 1_000_000;
-/// Not for the agent that commits meanwhile.
+/// Retention policy. It does not match the agent that commits during the benchmark.
 const POLICY: &str = "{version: 1, time_zone: Europe/Berlin, policies: [{name: old, clusters: {age: old}, \
                       keep: {daily: 7, weekly: 4, monthly: 3}}]}";
 
 pub(super) struct Made {
     pub(super) state: State,
-    /// Of its last entry.
+    /// Index of the last log entry.
     pub(super) index: u64,
-    /// The policy, which counts as soon as somebody approves it.
+    /// The pending policy change, which takes effect as soon as it is approved.
     pub(super) act: LogIndex,
     pub(super) files: Vec<(BundleId, Vec<u8>)>,
-    /// Those that no point needs then.
+    /// The bundles that no backup needs once the policy is active.
     pub(super) going: BTreeSet<BundleId>,
 }
 
@@ -220,7 +221,7 @@ impl Maker<'_> {
         };
         let header = header.encode();
         let signature = self.key.sign(&header_signing_input(&header)).to_bytes();
-        // The length of the header and the mark of the end follow it.
+        // The header length and the end marker follow the signature.
         let file = [&[0; BODY_BYTES][..], &header, &signature, &[0; 12]].concat();
         let (id, bytes) = (BundleId::of(&file), file.len() as u64);
         self.files.push((id, file));

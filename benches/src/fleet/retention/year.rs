@@ -1,5 +1,6 @@
-//! A year of one cluster in short. A real agent makes the points, as fast as it can; then they count as an
-//! hour apart, the rules say which of them the default policy keeps, and their files are measured.
+//! Simulates a year of hourly backups for one cluster. A real agent makes the backups as fast as it
+//! can. They are then treated as one hour apart, and the benchmark measures the files of those that
+//! the default policy keeps.
 
 use std::collections::BTreeSet;
 use std::os::unix::fs::MetadataExt;
@@ -22,11 +23,11 @@ use crate::{data, interrupt};
 
 const POINTS: u32 = 365 * 24;
 const FILES: usize = 500;
-/// With each point.
+/// Number of files that change in each backup.
 const CHANGED: usize = 3;
 const HOUR_MS: u64 = 3_600_000;
 
-/// Measures and reports; the fleet is stopped afterwards.
+/// Runs the benchmark and reports the results. Leaves the coordinators stopped.
 pub(in crate::fleet) fn measure(
     runtime: &Runtime,
     fleet: &mut Fleet,

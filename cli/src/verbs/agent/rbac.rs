@@ -1,4 +1,4 @@
-//! `strongroom agent rbac`: the rights that an agent needs in a Kubernetes cluster.
+//! `strongroom agent rbac`: prints the RBAC manifests that an agent needs in a Kubernetes cluster.
 
 use std::path::PathBuf;
 
@@ -70,7 +70,8 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
     let connection = match &arguments.kubeconfig {
         Some(path) => Connection { kubeconfig: Some(path.clone()), context: None },
         None if own.kubeconfig.is_some() => own.clone(),
-        // An agent in a pod has none. Whoever asks here is elsewhere, and finds the cluster as `kubectl` does.
+        // An agent in a pod has no kubeconfig. This command runs outside the pod, so locate the
+        // cluster as `kubectl` does.
         None => {
             let kubeconfig = std::env::var_os("KUBECONFIG").filter(|path| !path.is_empty());
             Connection { kubeconfig: kubeconfig.map(PathBuf::from), context: None }
@@ -108,7 +109,7 @@ pub(super) async fn run(arguments: RbacArgs, context: &Context) -> Result<()> {
     context.screen.show(&RbacView { objects }, |_| text)
 }
 
-/// The account, and what lets it read the objects of a source.
+/// Returns the ServiceAccount and the RBAC objects for reading a Kubernetes source.
 async fn of_objects(
     source: &KubernetesConfig,
     api: &Api,

@@ -1,5 +1,6 @@
-//! The audit log in a file: an export, one JSON object per line, or a snapshot of the coordinators.
-//! Whatever is read is recomputed; the first line that does not fit ends it.
+//! Reads and writes audit log files. The input is either an export in JSON Lines format or a
+//! coordinator snapshot. The hash chain is recomputed while reading, and the first mismatch is an
+//! error.
 //!
 //! ```text
 //! {"format":"strongroom audit export","version":1,"fleet_id":…,"fleet":…,"head":{"number":…,"hash":…}}
@@ -27,9 +28,9 @@ use crate::views::{EntryView, PlaceView};
 
 const FORMAT: &str = "strongroom audit export";
 const VERSION: u32 = 1;
-/// First bytes of a zstd frame, with which a snapshot begins.
+/// The zstd magic number, which identifies a snapshot.
 const ZSTD: [u8; 4] = [0x28, 0xb5, 0x2f, 0xfd];
-/// Longest line: an entry has a kilobyte, its JSON a few.
+/// Maximum line length. An entry takes about a kilobyte, or a few as JSON.
 const LINE_BYTES_MAX: u64 = 64 << 10;
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -48,14 +49,14 @@ struct End {
     end: PlaceView,
 }
 
-/// What a file holds, recomputed.
+/// Summary of a verified audit log file.
 #[derive(Debug)]
 pub(super) struct Loaded {
     /// The last entry.
     pub(super) head: PlaceView,
-    /// Entries that a snapshot lacks.
+    /// Number of entries missing from a snapshot.
     pub(super) missing: u64,
-    /// Names of clusters by id, where the file has them.
+    /// Cluster names by ID, if the file has them.
     names: BTreeMap<String, String>,
 }
 
@@ -68,7 +69,7 @@ fn read_error<'p>(path: &'p Path) -> impl Fn(std::io::Error) -> CliError + use<'
     move |error| CliError::io("read", path, &error)
 }
 
-/// Reads a file to its end, handing its entries to `each`, oldest first.
+/// Reads and verifies an entire file, calling `each` for every entry, oldest first.
 pub(super) async fn read(
     path: &Path,
     context: &Context,
@@ -166,7 +167,7 @@ fn export(
     Ok(Loaded { head: opening.head, missing: 0, names: BTreeMap::new() })
 }
 
-/// Nothing that exists is replaced.
+/// Returns `ALREADY_EXISTS` if `out` exists.
 pub(super) fn refuse_existing(out: &Path) -> Result<()> {
     if std::fs::symlink_metadata(out).is_err() {
         return Ok(());
@@ -176,7 +177,8 @@ pub(super) fn refuse_existing(out: &Path) -> Result<()> {
         .with_remedy("choose a different name, or move the existing file"))
 }
 
-/// Writes an export, which is recomputed as it comes. Under its name it is whole, or not there.
+/// Writes an export and verifies the hash chain as entries arrive. The file appears under its final
+/// name only when it is complete.
 pub(super) struct Writer {
     out: PathBuf,
     partial: PathBuf,
@@ -194,7 +196,7 @@ impl Writer {
         let mut partial = out.to_owned().into_os_string();
         partial.push(".partial");
         let partial = PathBuf::from(partial);
-        // Left by a run that was interrupted, and nobody's.
+        // Remove a leftover from an interrupted run.
         let _ = std::fs::remove_file(&partial);
         let file = std::fs::OpenOptions::new()
             .write(true)
@@ -251,7 +253,7 @@ impl Writer {
         let failed = |error: &std::io::Error| CliError::io("write", &self.partial, error);
         self.file.flush().map_err(|error| failed(&error))?;
         self.file.get_ref().sync_all().map_err(|error| failed(&error))?;
-        // Never over a file that came meanwhile.
+        // Unlike a rename, a hard link does not overwrite a file that was created in the meantime.
         std::fs::hard_link(&self.partial, &self.out)
             .map_err(|error| CliError::io("create", &self.out, &error))?;
         self.is_finished = true;
@@ -261,12 +263,12 @@ impl Writer {
 
 impl Drop for Writer {
     fn drop(&mut self) {
-        // Linked under its own name, or given up.
+        // The export has either been linked under its final name or been abandoned.
         let _ = std::fs::remove_file(&self.partial);
     }
 }
 
-/// What of a file is listed.
+/// Selects the entries to list from a file.
 pub(super) struct Filter {
     since_ms: u64,
     until_ms: u64,
@@ -311,7 +313,7 @@ impl Filter {
     }
 }
 
-/// Entries of a file that match, newest first.
+/// Returns the file's matching entries, newest first.
 pub(super) async fn list(
     path: &Path,
     filter: Filter,
@@ -320,7 +322,7 @@ pub(super) async fn list(
 ) -> Result<Vec<EntryView>> {
     let (sender, mut receiver) = tokio::sync::mpsc::unbounded_channel();
     let loaded = read(path, context, move |entry| {
-        // The receiver waits until all is read.
+        // The receiver outlives the read, so this cannot fail.
         let _ = sender.send(entry.clone());
     })
     .await?;

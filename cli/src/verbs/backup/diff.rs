@@ -1,4 +1,5 @@
-//! `strongroom backup diff`: what differs between two points, of one cluster or of two, line by line.
+//! `strongroom backup diff`: shows line-by-line differences between two backups of the same or
+//! different clusters.
 
 use agent::OpenedPoint;
 use agent::history::Told;
@@ -46,10 +47,10 @@ pub struct DiffArgs {
 struct DiffView {
     old: String,
     new: String,
-    /// Of the newer.
+    /// Verification status of the new backup.
     trust: TrustView,
     old_trust: TrustView,
-    /// Sources that one of the two may not have as they were.
+    /// Notes about sources that are not complete in one of the backups.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     notes: Vec<String>,
     #[serde(flatten)]

@@ -1,4 +1,5 @@
-//! `strongroom backup history`: when something changed, in which points and lines, and how each state comes back.
+//! `strongroom backup history`: lists the versions of an item, with the backups that contain each,
+//! the changed lines and a restore command.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -66,12 +67,12 @@ pub struct HistoryArgs {
 #[derive(Serialize)]
 struct HistoryView {
     cluster: String,
-    /// Points that were looked into.
+    /// Number of backups searched.
     points: usize,
-    /// Places between them where points are missing.
+    /// Number of gaps in the sequence of backups.
     gaps: usize,
     items: Vec<ItemView>,
-    /// Points of which nothing is known.
+    /// Backups that could not be read.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     unread: Vec<UnreadView>,
 }
@@ -89,24 +90,24 @@ struct StateView {
     change: Change,
     first_point: String,
     last_point: String,
-    /// When the first of these points was committed.
+    /// Commit time of the first backup with this version.
     since: String,
-    /// Whether points before the first are missing, so that it may be older than `since`.
+    /// Whether backups before the first are missing, so that the version may be older than `since`.
     or_earlier: bool,
-    /// Then: when the last point without it was committed, if there is one.
+    /// If `or_earlier` is set, the commit time of the last backup without this version, if any.
     #[serde(skip_serializing_if = "Option::is_none")]
     after: Option<String>,
     #[serde(skip)]
     since_local: String,
     #[serde(skip_serializing_if = "Option::is_none")]
     size: Option<u64>,
-    /// What brings it back as it was then.
+    /// The command that restores this version.
     #[serde(skip_serializing_if = "Option::is_none")]
     command: Option<String>,
-    /// What to know of that command, or why there is none.
+    /// A warning about the command, or the reason that there is none.
     #[serde(skip_serializing_if = "Option::is_none")]
     caveat: Option<String>,
-    /// How it differs from the state before.
+    /// The diff from the previous version.
     #[serde(flatten)]
     told: Told,
 }
@@ -162,23 +163,23 @@ pub(super) async fn run(arguments: &HistoryArgs, context: &Context) -> Result<()
     context.screen.show(&view, HistoryView::describe)
 }
 
-/// What was searched, and what was found.
+/// The scope and results of a history search.
 struct Searched {
     cluster: String,
-    /// Files of the points, where they are in files.
+    /// The export file of each backup. Empty when searching the coordinators.
     files: Vec<PathBuf>,
     timeline: Timeline,
-    /// Of each pair of each step; nothing where no lines are wanted.
+    /// The diff of each pair in each timeline step. Empty with `--brief`.
     told: Vec<Vec<Told>>,
-    /// Points and files that could not be read.
+    /// Backups and files that could not be read.
     unread: Vec<UnreadView>,
-    /// A file with a name that is like the one looked for.
+    /// The path of an item with a similar name, to suggest.
     alike: Option<String>,
-    /// The Kubernetes kinds by which the name was resolved.
+    /// The Kubernetes kinds used to resolve the name.
     kinds: Arc<KindCatalog>,
 }
 
-/// A bar for the manifests that are read, and what moves it.
+/// Returns a progress bar that counts manifests, and the listener that updates it.
 pub(super) fn counting(context: &Context) -> (ProgressBar, impl Progress + use<>) {
     let bar = context.screen.count_bar().with_message("manifests");
     let moved = bar.clone();
@@ -188,7 +189,8 @@ pub(super) fn counting(context: &Context) -> (ProgressBar, impl Progress + use<>
     })
 }
 
-/// The lines of all steps. `reader`: what reads the point at a place.
+/// Computes the diffs of all timeline steps. `reader` returns the reader for the backup at an
+/// index.
 async fn lines<'r>(
     timeline: &'r Timeline,
     reader: impl Fn(usize) -> &'r Reader<'r>,
@@ -317,7 +319,7 @@ async fn in_files(
     Ok(Searched { cluster: first.cluster_name, files, timeline, told, unread, alike, kinds })
 }
 
-/// A pattern that matches this item and nothing beside it.
+/// Returns a pattern that matches only this item.
 pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
     let path = &item.key.path;
     let is_file = targets::home_of(item, false).is_none();
@@ -325,7 +327,7 @@ pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
     if is_file && info.proofs.len() > 1 {
         pattern.push_str(&format!("/{}", item.key.source));
     }
-    // A name alone is looked for at any depth.
+    // A bare name would match at any depth.
     if is_file || !path.contains(&b'/') {
         pattern.push('/');
     }
@@ -343,7 +345,7 @@ pub(crate) fn pattern(item: &Item, info: &PointInfo) -> String {
     plain(&pattern)
 }
 
-/// What the states of items are put together from.
+/// Builds the views of an item's versions.
 struct States<'a> {
     arguments: &'a HistoryArgs,
     searched: &'a Searched,
@@ -353,7 +355,7 @@ struct States<'a> {
 }
 
 impl States<'_> {
-    /// `newest`: the newest stretch of the same item.
+    /// Builds the view of `stretch`. `newest` is the latest version of the same item.
     fn of(&self, stretch: &Stretch<'_>, newest: &Stretch<'_>) -> StateView {
         let Searched { cluster, timeline, told, .. } = self.searched;
         let point = |place: usize| format!("{cluster}@{}", timeline.points[place].info.sequence);
@@ -387,7 +389,7 @@ impl States<'_> {
         }
     }
 
-    /// The command that brings a state back, and what to know of it.
+    /// Returns the command that restores a version, and a caveat about it.
     fn way_back(&self, stretch: &Stretch<'_>, is_other: bool) -> (Option<String>, Option<String>) {
         let (place, caveat) = match self.ways.of(stretch) {
             WayBack::Proved(place) => (place, None),
@@ -417,7 +419,7 @@ impl States<'_> {
         (Some(words.iter().map(|word| quoted(word)).collect::<Vec<_>>().join(" ")), caveat)
     }
 
-    /// Whether a point has items beneath the path of one.
+    /// Returns whether the backup at index `place` has items below the item's path.
     fn has_beneath(&self, item: &Item, place: usize) -> bool {
         let folder =
             ItemKey { source: item.key.source.clone(), path: [&item.key.path[..], b"/"].concat() };
@@ -429,7 +431,8 @@ impl States<'_> {
         stretches.any(|of| of.change != Change::Deleted && (of.last..=of.first).contains(&place))
     }
 
-    /// What brings an item back from a point. `is_other`: the newest point has it in another state.
+    /// Returns the command that restores an item from a backup. `is_other` means that the latest
+    /// backup has a different version.
     fn command(&self, item: &Item, place: usize, is_other: bool) -> Vec<String> {
         let Searched { cluster, files, timeline, .. } = self.searched;
         let info = &timeline.points[place].info;
@@ -442,7 +445,7 @@ impl States<'_> {
         if !item.key.path.is_empty() {
             add("--include", pattern(item, info));
         }
-        // A secret and a folder may have the same name, and a pattern for one is for both.
+        // A secret and a folder can have the same name, and the pattern would match both.
         if item.kind == ItemKind::Record && self.has_beneath(item, place) {
             add("--exclude", pattern(item, info) + "/*");
         }

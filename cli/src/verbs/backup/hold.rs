@@ -1,4 +1,5 @@
-//! `strongroom backup hold` and `holds`: marks that nobody can delete a recovery point before a date.
+//! `strongroom backup hold` and `holds`: places and lists holds, which protect a backup from
+//! deletion until a date.
 
 use std::collections::BTreeSet;
 
@@ -96,7 +97,7 @@ pub(super) async fn list(arguments: &HoldsArgs, context: &Context) -> Result<()>
     context.screen.show(&views, |views| hold_rows(views, context.now.time_zone()))
 }
 
-/// The holds of these clusters, or of all, sorted by cluster.
+/// Returns the holds of the named clusters, or of all clusters, sorted by cluster.
 pub(crate) async fn holds(
     client: &FleetClient,
     names: Option<&BTreeSet<String>>,

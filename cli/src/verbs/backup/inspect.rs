@@ -67,7 +67,7 @@ impl WhichArgs {
         if self.from.is_some() || self.backup().is_some() { Ok(()) } else { Err(none_selected()) }
     }
 
-    /// Finds it; of a damaged file what is whole, where `partial` says so.
+    /// Locates the backup. With `partial`, a damaged export file yields its intact parts.
     pub(super) async fn find(&self, context: &Context, partial: bool) -> Result<Found> {
         match (&self.from, self.backup()) {
             (Some(file), _) => in_file(context, file, partial).await,
@@ -121,7 +121,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
     let point = match &backup {
         Some(backup) => get(backup, context).await?,
         None => {
-            // Only who opens it can say what it has lost.
+            // Accept a damaged file only with a key, which is needed to report the lost items.
             let found = arguments.which.find(context, key.is_some()).await?;
             let safety_file = found.store.is_safety_file();
             PointView { safety_file, ..PointView::from(found.store.point()) }
@@ -142,7 +142,7 @@ pub(super) async fn show(arguments: &ShowArgs, context: &Context) -> Result<()> 
     is_whole
 }
 
-/// The point as the fleet knows it, with who holds its bundles.
+/// Fetches the backup's catalog entry, including the coordinators that store each bundle.
 async fn get(name: &BackupRef, context: &Context) -> Result<PointView> {
     let (_, client) = operator::connect(context)?;
     let request = v1::GetPointRequest {
@@ -162,7 +162,7 @@ async fn get(name: &BackupRef, context: &Context) -> Result<PointView> {
 }
 
 fn item_rows(items: &[ShownItem]) -> String {
-    // Paths are those within their source.
+    // Paths are relative to their source.
     let has_several = items.iter().any(|item| item.source != items[0].source);
     let heads = ["SOURCE", "KIND", "MODE", "SIZE", "BUNDLE", "PATH"];
     let first = usize::from(!has_several);
@@ -185,7 +185,7 @@ fn item_rows(items: &[ShownItem]) -> String {
     rows.render()
 }
 
-/// What a record says of itself, to stand behind its path.
+/// Returns a record's description, formatted as a suffix for its path.
 pub(super) fn about(item: &ShownItem) -> String {
     let about = item.about.as_deref().map(stored_text::description);
     about.map(|about| format!(" ({})", plain(&about))).unwrap_or_default()

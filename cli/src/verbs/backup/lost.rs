@@ -1,5 +1,5 @@
-//! Where something is that a restore does not find, and what later points have: the search of `backup history`, for
-//! `restore`.
+//! History searches for `restore`: locates items that a restore did not find, and checks what later
+//! backups contain.
 
 use agent::OpenedPoint;
 use agent::history::{self, History, Named, Reader, Seen, Until, Wanted};
@@ -15,7 +15,7 @@ use crate::verbs::past::{Fleet, path_of};
 use crate::verbs::restore::RestoreArgs;
 use crate::when;
 
-/// Searches the points of the fleet with a higher number than `after`.
+/// Searches the cluster's backups with a sequence number above `after`.
 async fn search(
     opened: &OpenedPoint,
     key: &PointKey,
@@ -34,7 +34,7 @@ async fn search(
     Ok(found?)
 }
 
-/// What the points of the fleet that follow this one have.
+/// Searches the backups that are newer than `opened`.
 pub(crate) async fn since(
     opened: &OpenedPoint,
     key: &PointKey,
@@ -44,30 +44,31 @@ pub(crate) async fn since(
     search(opened, key, opened.info().sequence.get(), (wanted, Until::Beginning), context).await
 }
 
-/// What a restore that found nothing was about.
+/// The selection of a restore that matched nothing.
 pub(crate) struct Lost<'a> {
     pub(crate) opened: &'a OpenedPoint,
     pub(crate) key: &'a PointKey,
     pub(crate) wanted: Wanted,
-    /// The names that were asked for, as they were written.
+    /// The requested names, as the user typed them.
     pub(crate) names: &'a [String],
     /// The command line of the restore.
     pub(crate) arguments: &'a RestoreArgs,
-    /// Whether labels were asked for, which are known only of what is opened.
+    /// Whether a label selector was used. Labels are known only for decrypted items.
     pub(crate) is_by_label: bool,
     /// The `--kind` values that name no kind in this backup.
     pub(crate) unknown_kinds: Vec<String>,
 }
 
 impl Lost<'_> {
-    /// The error of that restore, with where it is.
+    /// Extends the restore's error with where the item can be found.
     pub(crate) async fn explain(&self, error: CliError, context: &Context) -> CliError {
         let info = self.opened.info();
         let cluster = &info.cluster_name;
         let here = Seen::of(self.opened, &self.wanted);
         let is_called_so = !here.items.is_empty();
         let items = &self.opened.manifest().items;
-        // What is called so is not chosen for another reason: to name it again would not help.
+        // An item with the exact name was excluded for another reason, so suggesting it would not
+        // help.
         let is_called = |name: &str, item: &Item| Named::new(name, None, &[]).is(item);
         let alike =
             |name: &String| history::nearest(name, items).filter(|item| !is_called(name, item));

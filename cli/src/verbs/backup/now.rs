@@ -1,4 +1,4 @@
-//! `strongroom backup now`: asks the agent of this machine over its local socket.
+//! `strongroom backup now`: triggers a backup through the local agent's Unix socket.
 
 use std::path::{Path, PathBuf};
 
@@ -96,14 +96,15 @@ pub(super) async fn run(arguments: NowArgs, context: &Context) -> Result<()> {
     ))
 }
 
-/// Has the agent at a socket make a point. It; what keeps it from being whole, if anything does; and whether it
-/// rests on one coordinator's word where it could have had two.
+/// Asks the agent at `socket` to take a backup. Returns the backup, the reason it is incomplete (or
+/// an empty string), and whether it is unconfirmed: acknowledged by one coordinator when a second
+/// could have confirmed it.
 pub(crate) async fn take(
     socket: &Path,
     request: v1::BackupNowRequest,
     context: &Context,
 ) -> Result<(v1::Point, String, bool)> {
-    // The agent of this machine, and no coordinator, is what does not answer.
+    // The local agent is unreachable, so the default remedy about coordinators does not apply.
     let channel = proto::channel::unix_channel(socket).await.map_err(|error| {
         CliError::from(error).with_remedy(
             "check that the agent is running and that --config is its agent.toml. The agent listens on the \
@@ -141,9 +142,10 @@ fn agent_ended() -> CliError {
         .with_remedy("check the agent's log, restart it, and run the backup again")
 }
 
-/// No coordinator has to do with an agent that ends, or with a source that does not answer or refuses it.
+/// Converts an agent error. An agent exit or an unavailable source gets a remedy that does not
+/// mention coordinators.
 fn failed(status: tonic::Status) -> CliError {
-    // What the agent says has no cause on this side; a connection that broke has.
+    // Only a transport error has a local cause. An error that the agent returned has none.
     if std::error::Error::source(&status).is_some() {
         return agent_ended();
     }

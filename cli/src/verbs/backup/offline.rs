@@ -1,5 +1,5 @@
-//! `strongroom backup export --offline`: recovery points out of the data directory of a coordinator
-//! that does not run, and what that directory lacks.
+//! `strongroom backup export --offline`: exports backups from the data directory of a stopped
+//! coordinator, and reports the bundles that are missing from it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -42,12 +42,13 @@ struct OfflineView {
     node_id: u64,
     fleet: String,
     fleet_id: String,
-    /// The last log entry that is there, and up to where it is known to be committed.
+    /// Index of the last log entry on disk. `committed_index` is the last one known to be
+    /// committed.
     last_index: u64,
     committed_index: u64,
     log_time: String,
     log_time_ms: u64,
-    /// Always `unproven`: a single coordinator cannot know what came later.
+    /// Always `unproven`, because a single coordinator cannot rule out newer backups.
     freshness: &'static str,
     problems: Vec<String>,
     exported: Vec<ExportedView>,
@@ -63,7 +64,7 @@ struct ExportedView {
     bytes: u64,
     bundles: u64,
     proved: bool,
-    /// Whether it is known to have been committed, and not only written down by this node.
+    /// Whether the backup is known to be committed, and not only present in this node's log.
     committed_known: bool,
     committed: String,
     committed_ms: u64,
@@ -88,7 +89,7 @@ struct LackView {
     what: &'static str,
 }
 
-/// What is to be read, one row a cluster.
+/// The backups to export, with one entry per cluster.
 type Wanted = Vec<(String, Which)>;
 
 pub(super) async fn export(
@@ -115,7 +116,7 @@ pub(super) async fn export(
         let choosing = context.env.blocking("inspect bundles", move || reader.choose(&name, which));
         let chosen = match choosing.await.map_err(agent::export::ExportError::from)? {
             Ok(chosen) => chosen,
-            // Of all clusters one may have no point yet.
+            // When exporting all clusters, some may have no backup yet.
             Err(error) if error.code() == Code::PointNotFound && !arguments.is_of_one() => {
                 context.screen.warn(error.message());
                 continue;
@@ -165,14 +166,14 @@ fn wanted(offline: &Offline, arguments: &ExportArgs, at: Option<LogTime>) -> Wan
     }
 }
 
-/// Where files go.
+/// The destination of the export files.
 enum Into {
     File(PathBuf),
     Directory(PathBuf),
 }
 
 impl Into {
-    /// One point goes to the file that was named, unless that is a directory.
+    /// Uses `--out` as the file name for a single backup, unless it is a directory.
     fn of(arguments: &ExportArgs, wanted: &Wanted) -> Result<Self> {
         let out = arguments.out.clone();
         let is_one = arguments.is_of_one() && wanted.iter().all(|(_, which)| *which != Which::All);
@@ -248,9 +249,9 @@ impl From<&OfflinePoint> for IncompleteView {
     }
 }
 
-/// Lines of one incomplete point's bundles before the rest are counted.
+/// Maximum number of missing bundles listed per skipped backup.
 const LACKS_SHOWN: usize = 5;
-/// Incomplete points before the rest are counted.
+/// Maximum number of skipped backups listed.
 const INCOMPLETE_SHOWN: usize = 20;
 
 impl OfflineView {

@@ -48,7 +48,7 @@ pub struct VerifyArgs {
     keys: SeveralKeyArgs,
 }
 
-/// A backup that passed.
+/// A backup that passed verification.
 #[derive(Serialize)]
 struct VerifyView {
     point: String,

@@ -1,4 +1,5 @@
-//! What `strongroom changes` prints: groups of changes, and what is not known of each cluster. Pure.
+//! Output of `strongroom changes`: groups of changes, and notes about missing information per
+//! cluster. This module does no I/O.
 
 use std::collections::BTreeSet;
 
@@ -17,7 +18,8 @@ use crate::output::count;
 use crate::verbs::past::{LineArgs, beneath, gaps_note, path_of};
 use crate::when;
 
-/// Changes and clusters of one group on a screen, and names in a sentence, unless all are asked for.
+/// Maximum number of changes or clusters listed per group, and of names per sentence, without
+/// `--full`.
 const LISTED_MAX: usize = 20;
 
 #[derive(Serialize)]
@@ -27,9 +29,9 @@ pub(super) struct ChangesView {
     until: Option<String>,
     /// Newest first.
     groups: Vec<GroupView>,
-    /// Changes that are nobody's doing, and not in any group.
+    /// Number of routine changes, such as timestamps and counters, that are hidden.
     left_out: usize,
-    /// All that were asked for.
+    /// All selected clusters.
     clusters: Vec<ClusterView>,
 }
 
@@ -40,21 +42,22 @@ struct GroupView {
     home: Home,
     /// Newest first.
     clusters: Vec<BurstView>,
-    /// As the first of the clusters has them, newest first.
+    /// The changes in the first of the clusters, newest first.
     changes: Vec<ChangeView>,
 }
 
 #[derive(Serialize)]
 struct BurstView {
     cluster: String,
-    /// The last point without any of the changes.
+    /// The last backup without any of the changes.
     old_point: String,
-    /// The first with all of them.
+    /// The first backup with all of the changes.
     new_point: String,
-    /// When the first and the last of them were in a point that is still there.
+    /// Commit time of the earliest retained backup with one of the changes. `last_at` is that of
+    /// the last change.
     first_at: String,
     last_at: String,
-    /// Where points are gone: the first was saved after this, and by `first_at`.
+    /// Set if backups are missing: the first change happened between this time and `first_at`.
     #[serde(skip_serializing_if = "Option::is_none")]
     after: Option<String>,
     #[serde(skip)]
@@ -79,19 +82,19 @@ struct ChangeView {
 #[derive(Default, Serialize)]
 struct ClusterView {
     cluster: String,
-    /// When its newest point was committed: nothing later is known.
+    /// Commit time of the cluster's latest backup. Later changes are unknown.
     #[serde(skip_serializing_if = "Option::is_none")]
     newest_at: Option<String>,
-    /// `proven` or `unproven`, where it was opened.
+    /// `proven` or `unproven`, if the backup was decrypted.
     #[serde(skip_serializing_if = "Option::is_none")]
     origin: Option<&'static str>,
-    /// Sources that only whole backups read, so that their changes come late.
+    /// Sources that only scheduled and manual backups read, so that their changes appear late.
     late_sources: Vec<String>,
-    /// What is not known of it.
+    /// Notes about missing information.
     notes: Vec<String>,
-    /// Points that are there and could not be read.
+    /// Backups that exist but could not be read.
     unread: Vec<UnreadView>,
-    /// Why nothing of it is known.
+    /// The error that prevented reading the cluster.
     #[serde(skip_serializing_if = "Option::is_none")]
     error: Option<ErrorView>,
     #[serde(skip)]
@@ -209,7 +212,7 @@ fn events<'e>(cluster: &'e str, answer: &'e Answer) -> impl Iterator<Item = Even
     })
 }
 
-/// A moment, or the two between which it lies.
+/// Formats a time, or the range in which it lies.
 fn said(after: Option<LogTime>, at: LogTime, zone: &TimeZone) -> String {
     match after {
         Some(after) => {
@@ -332,7 +335,7 @@ impl ClusterView {
     }
 }
 
-/// What a cluster's changes do not tell.
+/// Returns notes about changes that may be missing for a cluster.
 fn notes(
     cluster: &str,
     Answer { timeline, removed, .. }: &Answer,

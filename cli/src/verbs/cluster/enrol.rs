@@ -1,4 +1,5 @@
-//! `strongroom cluster enroll`, `revoke`, `token`, `pending`, `approve`, `reject`.
+//! Cluster enrollment commands: `strongroom cluster enroll`, `revoke`, `token`, `pending`,
+//! `approve` and `reject`.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;

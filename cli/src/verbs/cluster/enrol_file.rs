@@ -1,5 +1,5 @@
-//! `strongroom cluster enroll --file`: tokens for all clusters of a list that are not registered
-//! yet. Done again it makes none for those that are, and keeps those that are still good.
+//! `strongroom cluster enroll --file`: issues tokens for the clusters in a list that are not
+//! registered yet. A rerun skips registered clusters and keeps tokens that are still valid.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -35,7 +35,8 @@ struct Entry {
 #[derive(Serialize)]
 struct View {
     cluster: String,
-    /// `enrolled`: it is registered; `open`: its token was made before; `new`: it is made now.
+    /// `enrolled` (already registered), `open` (an earlier token is still valid) or `new` (just
+    /// issued).
     state: &'static str,
     #[serde(skip_serializing_if = "Option::is_none")]
     token: Option<String>,
@@ -54,7 +55,7 @@ fn read(path: &Path) -> Result<Vec<Entry>> {
              `labels:` with string values",
         )
     };
-    // Without the lines around it: a file that was given by mistake may hold secrets.
+    // Omit the source snippet, because a file passed by mistake may contain secrets.
     let file: File = serde_saphyr::from_str(&text)
         .map_err(|error| wrong(error.without_snippet().to_string()))?;
     let mut names = BTreeSet::new();
@@ -67,7 +68,7 @@ fn read(path: &Path) -> Result<Vec<Entry>> {
     Ok(file.clusters)
 }
 
-/// The token that an earlier run wrote, if the fleet would still take it.
+/// Returns the expiry time of the token at `path`, if the fleet would still accept it.
 fn still_open(path: &Path, open: &[v1::OpenToken]) -> Option<String> {
     let text = InputLimit::CREDENTIAL.read_text(path).ok()?;
     let hash = EnrolToken::from_text(&text).ok()?.hash();
@@ -111,7 +112,7 @@ pub(super) async fn enroll(
                 views.push(view);
                 continue;
             }
-            // One that is over, or was replaced, is good for nothing.
+            // Remove the expired or replaced token.
             if path.exists() {
                 std::fs::remove_file(path).map_err(|error| CliError::io("remove", path, &error))?;
             }

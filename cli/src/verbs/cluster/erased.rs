@@ -1,5 +1,5 @@
-//! `strongroom cluster erased`: what became of the keys of deleted clusters, on each coordinator, and
-//! which snapshots and exports were made that may still hold them.
+//! `strongroom cluster erased`: shows whether each coordinator has erased the keys of deleted
+//! clusters, and which snapshots and exports may still contain them.
 
 use agent::shown::plain;
 use clap::Args;
@@ -29,23 +29,23 @@ pub struct ErasedArgs {
     pub stale: bool,
 }
 
-/// Something that was made while the keys were there, and that nobody can erase from here.
+/// A copy that was made while the keys existed, and that strongroom cannot erase.
 #[derive(Debug, Serialize)]
 pub(crate) struct CopyView {
-    /// `export`, `snapshot`, `scheduled-snapshot` or `disk` of a removed coordinator.
+    /// `export`, `snapshot`, `scheduled-snapshot`, or `disk` for a removed coordinator.
     what: &'static str,
-    /// Number of the entry of the audit log.
+    /// Number of the audit log entry.
     entry: u64,
     time: String,
     by: String,
-    /// The point, the snapshot's name, or the node.
+    /// The backup, snapshot name or node.
     of: String,
 }
 
 #[derive(Serialize)]
 struct NodeView {
     node_id: u64,
-    /// `erased`, `waiting`, or `removed` from the fleet without a word.
+    /// `erased`, `waiting`, or `removed` if the node left the fleet without confirming.
     state: &'static str,
     since: Option<String>,
 }
@@ -58,10 +58,10 @@ struct ErasedView {
     erased: String,
     requested_by: String,
     approved_by: String,
-    /// Whether every coordinator that still belongs to the fleet said so, and the bucket has none.
+    /// Whether every current coordinator has confirmed the erasure and the bucket has no keys left.
     complete: bool,
     nodes: Vec<NodeView>,
-    /// Objects with keys that are still in the bucket.
+    /// Number of objects with keys that remain in the bucket.
     objects_left: u64,
     copies: Vec<CopyView>,
 }
@@ -78,8 +78,8 @@ impl NodeView {
     }
 }
 
-/// What the audit log knows of copies of a cluster's keys: it was registered at `since_ms`, and gone at
-/// `until_ms`; 0: it is there.
+/// Searches the audit log for copies of a cluster's keys, between its registration (`since_ms`) and
+/// its erasure (`until_ms`, or 0 if it still exists).
 pub(crate) async fn copies(
     client: &FleetClient,
     cluster: &str,
@@ -110,11 +110,11 @@ pub(crate) async fn copies(
 fn copy(what: &'static str, entry: &EntryView) -> Option<CopyView> {
     let subject = &entry.subject;
     let of = match what {
-        // A restore reads the same bytes and keeps none of them.
+        // A restore reads the same data but keeps no copy.
         "export" => (subject.text == "export").then(|| {
             subject.sequence.map_or_else(String::new, |sequence| format!("point {sequence}"))
         }),
-        // Without bundles it holds the state, in which no key is.
+        // A snapshot without bundles contains only the state, which has no keys.
         "snapshot" => (subject.text == "state and bundles").then(|| subject.text.clone()),
         "disk" => subject.node_id.map(|node| format!("node {node}")),
         _ => Some(subject.text.clone()),
@@ -125,7 +125,7 @@ fn copy(what: &'static str, entry: &EntryView) -> Option<CopyView> {
     of.filter(|_| is_accepted).map(|of| CopyView { what, entry, time, by, of })
 }
 
-/// A table of copies; says so where there is none.
+/// Renders the copies as a table, or a message if there are none.
 pub(crate) fn copy_rows(copies: &[CopyView], zone: &jiff::tz::TimeZone) -> String {
     if copies.is_empty() {
         return "No known export or snapshot with bundles contains the cluster's keys.\n"
@@ -141,7 +141,7 @@ pub(crate) fn copy_rows(copies: &[CopyView], zone: &jiff::tz::TimeZone) -> Strin
         };
         rows.push([copy.what.to_owned(), made, plain(&copy.by), plain(&subject)]);
     }
-    // The audit log does not say which of these were saved with bundles.
+    // The audit log does not record whether these include bundles.
     let is_scheduled = copies.iter().any(|copy| copy.what == "scheduled-snapshot");
     let unless = "A scheduled snapshot contains no keys if [snapshots] excludes bundles.\n";
     format!(
@@ -224,7 +224,7 @@ fn describe(view: &ErasedView, zone: &jiff::tz::TimeZone) -> String {
     text + &copy_rows(&view.copies, zone)
 }
 
-/// `cluster delete`: asks for it, after telling what no deletion reaches.
+/// `cluster delete`: requests the deletion and lists the copies that it cannot erase.
 pub(super) async fn delete(name: &str, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
     let clusters = listing::clusters(&client, false).await?;

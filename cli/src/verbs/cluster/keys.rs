@@ -1,5 +1,5 @@
-//! `strongroom cluster rotate-kek|rotate-dek|approve-lineage`: what an operator says of a cluster's
-//! keys. The agent does it, with its next backup; no key is here.
+//! `strongroom cluster rotate-kek`, `rotate-dek`, `approve-lineage` and `pin`. The agent performs
+//! rotations with its next backup, so no secret key passes through the CLI.
 
 use agent::heads::KnownHeads;
 use agent::shown::plain;
@@ -52,11 +52,11 @@ pub struct PinArgs {
 #[derive(Serialize)]
 struct OrderedView {
     cluster: String,
-    /// Which key: "kek" or "dek".
+    /// `kek` or `dek`.
     key: &'static str,
-    /// The order's number.
+    /// Sequence number of the rotation request.
     order: u64,
-    /// Orders that the agent has fulfilled.
+    /// Number of rotation requests that the agent has completed.
     done: u64,
 }
 
@@ -93,11 +93,12 @@ struct ApprovedView {
     cluster: String,
     signing_key: String,
     fingerprint: String,
-    /// False: it was approved already.
+    /// `false` if the key was already approved.
     approved: bool,
 }
 
-/// A cluster as the fleet has it, with its id and signing key, if that has the fingerprint that a person gave.
+/// Returns a cluster with its ID and signing key, after checking the key against the fingerprint
+/// that the user passed.
 async fn compared(
     client: &FleetClient,
     name: &str,

@@ -1,4 +1,5 @@
-//! `strongroom cluster label`: labels decide which policies name a cluster.
+//! `strongroom cluster label`: sets and removes the labels by which retention policies select
+//! clusters.
 
 use std::collections::BTreeMap;
 
@@ -34,11 +35,11 @@ pub struct LabelArgs {
 #[derive(Serialize)]
 struct View {
     cluster: String,
-    /// Once the change counts.
+    /// The labels after the change takes effect.
     labels: BTreeMap<String, String>,
     #[serde(flatten)]
     change: ChangeView,
-    /// Of a change that waits.
+    /// The effect on retention, if the change is pending.
     diff: Option<VerdictsView>,
 }
 

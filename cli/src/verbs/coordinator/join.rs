@@ -1,4 +1,4 @@
-//! `strongroom coordinator join`: makes this host a coordinator of a fleet that runs.
+//! `strongroom coordinator join`: adds this host to an existing fleet as a coordinator.
 
 use std::path::PathBuf;
 
@@ -57,7 +57,7 @@ pub struct JoinArgs {
     pub stop_with_stdin: bool,
 }
 
-/// The token is a secret.
+/// Omits the token, which is a secret.
 impl std::fmt::Debug for JoinArgs {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         f.debug_struct("JoinArgs").field("dir", &self.dir).finish_non_exhaustive()
@@ -70,9 +70,9 @@ struct JoinedView {
     name: String,
     fleet: String,
     config: PathBuf,
-    /// Whether it had joined before, and nothing was done.
+    /// Whether the coordinator had already joined, so that nothing was changed.
     already: bool,
-    /// Sections of the config that were taken over from the fleet.
+    /// Config sections inherited from the fleet.
     settings: Vec<String>,
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn run(arguments: JoinArgs, context: &Context) -> Result<()> {
     crate::staging::Staging::recover(&arguments.dir, CONFIG)?;
     let view = if config.exists() {
         let known = already(&config, token.as_ref())?;
-        // With --run the coordinator finds out by itself.
+        // With `--run`, the coordinator checks its membership itself.
         if !arguments.run {
             require_member(&known, &context.env).await?;
         }
@@ -101,7 +101,7 @@ pub(super) async fn run(arguments: JoinArgs, context: &Context) -> Result<()> {
                      --token-file FILE",
             )
         })?;
-        // Whether others can connect to it is the token's business, unless said here.
+        // Without `--advertise`, the address comes from the token, so validate only `--listen`.
         let address = match &arguments.advertise {
             Some(advertise) => Some(advertised(&arguments.listen, Some(advertise))?),
             None => {
@@ -145,7 +145,8 @@ fn token(arguments: &JoinArgs) -> Result<Option<JoinToken>> {
     JoinToken::from_text(&text).map(Some)
 }
 
-/// It has joined before; the token, used by then, must be of the same fleet.
+/// Loads the config of a coordinator that has already joined. A token, if passed, must be for the
+/// same fleet.
 fn already(path: &std::path::Path, token: Option<&JoinToken>) -> Result<Config> {
     let config = Config::load(path)?;
     if let Some(token) = token

@@ -1,5 +1,5 @@
-//! `strongroom coordinator recover` and `move`: what is done to one coordinator by hand, on its own
-//! host, when the fleet around it is lost or it gets another address.
+//! `strongroom coordinator recover` and `move`: manual operations on a coordinator's own host, for
+//! when the other coordinators are lost or its address changes.
 
 use std::io::{BufRead, Read};
 use std::path::PathBuf;
@@ -48,13 +48,13 @@ pub struct MoveArgs {
 struct RecoveredView {
     node_id: u64,
     name: String,
-    /// Whether something was done; not if it was the only voter already.
+    /// `false` if the coordinator was already the only voter.
     recovered: bool,
     removed: Vec<u64>,
     last_index: u64,
-    /// Up to here the log was known to be committed.
+    /// The last log index known to be committed.
     committed_index: u64,
-    /// Where in the log the recovery stands.
+    /// Log index of the recovery entry.
     index: Option<u64>,
     lost_bundles: u64,
     lost_points: u64,
@@ -129,7 +129,7 @@ async fn ask(plan: &Plan, context: &Context) -> Result<String> {
     )
 }
 
-/// What a person has to know before they say yes.
+/// Returns the warnings to show before asking for confirmation.
 fn warning(plan: &Plan, there: &[Answering], context: &Context) -> Vec<String> {
     let others: Vec<String> = plan
         .others

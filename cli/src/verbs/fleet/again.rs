@@ -1,5 +1,5 @@
-//! A fleet that is founded again from a snapshot: what it was, whether it is lost at all, and what its new
-//! admin may be called.
+//! Support for `fleet init --from-snapshot`: loads the fleet's identity, checks that the fleet is
+//! really lost, and chooses a name for the new admin.
 
 use std::path::Path;
 use std::time::Duration;
@@ -16,14 +16,14 @@ use crate::founding::FleetSeed;
 use crate::listing;
 use crate::recovery::Recovery;
 
-/// What the first admin is called where nobody says otherwise.
+/// Default name of the first admin.
 pub(super) const ADMIN: &str = "admin";
-/// Longest name of an operator, without a number after it.
+/// Maximum length of a user name before a numeric suffix is added.
 const NAME_BYTES_MAX: usize = 50;
-/// A fleet that runs may be between two leaders; one that is lost is waited for as long.
+/// Time to wait for the old fleet to respond, which allows for a leader election.
 const PATIENCE: Duration = Duration::from_secs(5);
 
-/// The fleet's identity, from what the snapshot holds.
+/// Rebuilds the fleet's identity from the snapshot.
 pub(super) fn seed(found: &Usable, snapshot: &Path, recovery: &Recovery) -> Result<FleetSeed> {
     let authority = found.state.authority().ok_or_else(|| {
         CliError::new(
@@ -57,8 +57,8 @@ pub(super) fn seed(found: &Usable, snapshot: &Path, recovery: &Recovery) -> Resu
     )
 }
 
-/// Refuses while a majority of the snapshot's coordinators is there: a second fleet would take agents away
-/// from it, and what they backed up since.
+/// Fails if a quorum of the snapshot's coordinators is still running. A second fleet would take
+/// over its agents and lose the backups made since the snapshot.
 pub(super) async fn require_lost(
     seed: &FleetSeed,
     found: &Usable,
@@ -91,8 +91,9 @@ pub(super) async fn require_lost(
     ))
 }
 
-/// A name for the new admin that no operator of the lost fleet had: what the snapshot says of that one's
-/// certificates would count for his, too. The first admin of an older fleet stands in no list.
+/// Returns an admin name that no user of the lost fleet had, because the snapshot's certificate
+/// records for that name would also apply to the new admin. The default name is always skipped,
+/// since older fleets do not list their first admin.
 pub(super) fn free_name(wanted: Option<&str>, is_known: impl Fn(&str) -> bool) -> String {
     let base = wanted.unwrap_or(ADMIN);
     let stem = base[..base.len().min(NAME_BYTES_MAX)].trim_end_matches('-');

@@ -1,5 +1,5 @@
-//! `strongroom fleet authority`: the certificate authority changes while everything runs. Another one
-//! follows, named by the root before it; both count until the one before is ended.
+//! `strongroom fleet authority`: rotates the CA without downtime. The previous root signs its
+//! successor, and both are trusted until the previous CA is retired.
 
 use std::sync::Arc;
 
@@ -74,14 +74,14 @@ struct LeftView {
 #[derive(Serialize)]
 struct StatusView {
     number: u32,
-    /// SHA-256 of its root's certificate.
+    /// SHA-256 of the root certificate.
     root: String,
-    /// When the coordinators' part of it ends.
+    /// Expiry time of the coordinators' intermediate CA.
     ends: String,
-    /// Whether the one before still counts.
+    /// Whether the previous CA is still trusted.
     overlaps: bool,
     since: Option<String>,
-    /// Who needs the one before.
+    /// Principals that still use the previous CA.
     left: Vec<LeftView>,
 }
 
@@ -185,7 +185,8 @@ async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
             "reading the encrypted root CA key requires the admin role",
         ));
     }
-    // Anybody can seal a root of his own to the recovery key: this one has to be the trusted one.
+    // Anyone can encrypt their own root key to the recovery key, so check that this is the trusted
+    // root.
     operator.require_trusted(certificate, context).await?;
     let names = bundle::read_authority_names(sealed)
         .map_err(|error| CliError::new(error.code(), error.to_string()))?;
@@ -240,7 +241,7 @@ async fn rotate(arguments: &RotateArgs, context: &Context) -> Result<()> {
 
 async fn end(arguments: &EndArgs, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
-    // Whoever ends it must not be left behind himself.
+    // Switch to the new CA first, so that this user is not locked out.
     context.follow_authority().await?;
     let request = v1::EndAuthorityRequest {
         write_id: Some(client.next_write_id()),

@@ -1,4 +1,5 @@
-//! `strongroom fleet bundles`: where bundles are kept, and the way from one place to the other.
+//! `strongroom fleet bundles`: shows where bundles are stored, and moves them between the
+//! coordinators' disks and the bucket.
 
 use agent::shown;
 use clap::{Args, Subcommand, ValueEnum};
@@ -46,21 +47,22 @@ pub enum Verb {
 
 #[derive(Debug, Serialize)]
 struct HomeView {
-    /// `disks` or `bucket`: where bundles of new points go.
+    /// Where the bundles of new backups are stored: `disks` or `bucket`.
     home: &'static str,
-    /// Whether every bundle is there.
+    /// Whether every bundle is in that location.
     settled: bool,
-    /// The bucket's URL, where the coordinator that was asked has one.
+    /// The bucket URL, if the responding coordinator has one configured.
     bucket: Option<String>,
     bundles: u64,
     bytes: u64,
     in_bucket: u64,
     bytes_in_bucket: u64,
-    /// When these were seen there, RFC 3339; none where there are none, or nobody could look.
+    /// Time of the last check of the bucket's contents, in RFC 3339 format. `None` if it has no
+    /// bundles or no coordinator could access it.
     bucket_seen: Option<String>,
-    /// On the disks of a majority.
+    /// Number of bundles on the disks of a quorum.
     on_disks: u64,
-    /// Objects that nobody needs any more and that are not deleted yet.
+    /// Number of unreferenced objects that have not been deleted yet.
     objects_to_delete: u64,
     /// Objects of pruned backups that stay until a newer snapshot is saved.
     objects_kept_for_snapshots: u64,

@@ -1,4 +1,4 @@
-//! `strongroom fleet init`: founds a fleet on its first host.
+//! `strongroom fleet init`: initializes a fleet on the host of its first coordinator.
 
 use std::path::{Path, PathBuf};
 
@@ -118,9 +118,9 @@ struct FoundedView {
     operator: String,
     operator_dir: PathBuf,
     recovery_key_fingerprint: String,
-    /// Sections of the config that were taken over.
+    /// Inherited config sections.
     settings: Vec<String>,
-    /// What is kept, in words.
+    /// Summary of the retention policy.
     keeps: String,
 }
 
@@ -131,7 +131,7 @@ pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
     }
     let config = arguments.dir.join(CONFIG);
     let stop_with_stdin = arguments.stop_with_stdin;
-    // A start may have been interrupted when everything was made and not yet in its place.
+    // An earlier start may have been interrupted after staging all files but before moving them.
     Staging::recover(&arguments.dir, CONFIG)?;
     if config.exists() {
         let known = founded_before(&config, arguments.name.as_deref())?;
@@ -153,7 +153,8 @@ pub(super) async fn run(arguments: InitArgs, context: &Context) -> Result<()> {
     coordinator::start(&RunArgs { config: Some(config), stop_with_stdin }, context).await
 }
 
-/// What a container that starts again finds. Nothing is founded in the place of another fleet.
+/// Loads the config of an initialized fleet, as when a container restarts. Fails if it belongs to a
+/// fleet with a different name.
 fn founded_before(path: &Path, name: Option<&str>) -> Result<Config> {
     let config = Config::load(path)?;
     match name {

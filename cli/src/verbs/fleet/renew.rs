@@ -1,5 +1,5 @@
-//! `strongroom fleet renew`: brings back on its host what slept past its certificates' end, a
-//! coordinator and an operator, without any coordinator that runs.
+//! `strongroom fleet renew`: renews the expired certificates of a coordinator and a user on the
+//! coordinator's host. It needs no running coordinator.
 
 use std::path::{Path, PathBuf};
 
@@ -116,7 +116,7 @@ fn present_authority(files: &AuthorityFiles) -> Result<Intermediate> {
     Ok(Intermediate::from_pem(&read(&files.certificate)?, key)?)
 }
 
-/// A new intermediate under the same root, in the place of the old one.
+/// Replaces the intermediate CA with a new one under the same root.
 fn renew_authority(
     config: &Config,
     files: &AuthorityFiles,
@@ -129,7 +129,7 @@ fn renew_authority(
         .map_err(|error| CliError::new(error.code(), error.to_string()))?;
     recovery.check(names.recovery_key, "the fleet")?;
     let root = reopen(fleet, &root, &sealed, recovery)?;
-    // It stays the same authority, so that nobody has to follow.
+    // Keep the CA number, so that clients do not need to switch.
     let present = present_authority(files)?;
     let now = env.clock.now();
     let intermediate = root.intermediate(fleet, present.number(), now, &*env.random)?;
@@ -139,7 +139,7 @@ fn renew_authority(
         certificate: files.certificate.clone(),
         key: files.key.clone(),
     };
-    // Interrupted between the two, the same command again mends it.
+    // If this is interrupted between the two writes, rerunning the command repairs it.
     pair.write_next_key(intermediate.key())?;
     pair.replace(intermediate.chain())?;
     Ok(intermediate)
@@ -151,12 +151,13 @@ fn reopen(fleet: FleetId, root: &[u8], sealed: &[u8], recovery: &Recovery) -> Re
     Ok(Root::reopen(root, &key)?)
 }
 
-/// The root's certificate and its sealed key: the file of the first coordinator, or the state.
+/// Returns the root certificate and its encrypted key, from the first coordinator's file or from
+/// the replicated state.
 fn sealed_root(config: &Config, files: &AuthorityFiles) -> Result<(Vec<u8>, Vec<u8>)> {
     if let Some(path) = files.sealed.as_ref().filter(|path| path.exists()) {
         let root = certificates_of(&read(&config.tls.ca)?)?.remove(0).to_vec();
         let sealed = read(path)?.to_vec();
-        // The file is of the first authority; the state has those that followed.
+        // The file belongs to the first CA. Later ones are only in the state.
         let is_its = |names: bundle::AuthorityNames| names.root == certificate_digest(&root);
         if bundle::read_authority_names(&sealed).is_ok_and(is_its) {
             return Ok((root, sealed));
@@ -181,11 +182,12 @@ fn certify(
     let now = env.clock.now();
     let certified = authority.certify(identity, &key, term, now, &*env.random)?;
     files.replace(&certified.chain)?;
-    // What was written is what is started with.
+    // Load the files back, as startup would.
     Ok(files.load()?.facts().ends)
 }
 
-/// The same operator, of the same generation: one that was revoked stays revoked.
+/// Renews a user's certificate with the same identity and generation, so that a revoked user stays
+/// revoked.
 fn renew_operator(
     directory: &Path,
     config: &Config,

@@ -1,5 +1,5 @@
-//! `strongroom key attest`: one holder shows that the share is still there and whole, without the
-//! others. Compares it with the digest that was recorded when it was made.
+//! `strongroom key attest`: lets a holder confirm that a single share is intact, by comparing it
+//! with the digest recorded at its creation.
 
 use std::path::PathBuf;
 
@@ -21,8 +21,8 @@ use crate::{key_files, operator, share_entry};
 pub struct AttestArgs {
     /// File that contains the share. If omitted, the share is read from a hidden prompt, or from
     /// standard input if that is not a terminal
-    // Several are taken, and refused in words that repeat nothing: a share that was typed here by
-    // mistake has spaces.
+    // Accept several values and reject them without echoing them, because a share typed here by
+    // mistake contains spaces.
     #[arg(value_name = "SHARE", num_args = 0..)]
     pub share: Vec<PathBuf>,
     /// The fleet's recovery.pub
@@ -34,7 +34,7 @@ pub struct AttestArgs {
     pub offline: bool,
 }
 
-/// A share that was found to be the one that was made.
+/// The result of a successful attestation.
 #[derive(Serialize)]
 struct Attested {
     attested: bool,
@@ -43,7 +43,7 @@ struct Attested {
     threshold: u8,
     total: u8,
     fingerprint: String,
-    /// Whether the fleet was told.
+    /// Whether the attestation was recorded with the coordinators.
     told: bool,
 }
 
@@ -82,7 +82,7 @@ pub(super) async fn run(arguments: &AttestArgs, context: &Context) -> Result<()>
     })
 }
 
-/// Tells the fleet which share was shown; nothing of the share itself.
+/// Records which share was attested, without sending the share itself.
 async fn tell(share: &RecoveryShare, file: &RecoveryPublicFile, context: &Context) -> Result<()> {
     let (_, client) = operator::connect(context)?;
     let set = share.set();
@@ -103,7 +103,7 @@ async fn tell(share: &RecoveryShare, file: &RecoveryPublicFile, context: &Contex
     Ok(())
 }
 
-/// Checks one share against what was recorded of it.
+/// Checks a share against its recorded digest.
 fn attest(share: &RecoveryShare, file: &RecoveryPublicFile) -> Result<Attested> {
     let shares = file.shares.as_ref().ok_or_else(|| {
         CliError::new(Code::KeyMissing, "this recovery.pub records no shares").with_remedy(

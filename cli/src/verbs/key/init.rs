@@ -1,5 +1,5 @@
-//! `strongroom key init`: draws the recovery key and gives it away as shares. The whole key is in
-//! no file, unless one is asked for.
+//! `strongroom key init`: generates the recovery key and splits it into shares. The full key is
+//! written to a file only on request.
 
 use std::path::{Path, PathBuf};
 
@@ -34,7 +34,8 @@ pub struct InitArgs {
     pub seed_file: Option<PathBuf>,
 }
 
-/// More than the text for people with 64 shares, so that it never grows and leaves a copy behind.
+/// Buffer capacity that exceeds the text for 64 shares, so that no reallocation leaves a copy in
+/// memory.
 const TEXT_BYTES_MAX: usize = 32 * 1024;
 
 #[derive(Serialize)]
@@ -44,13 +45,13 @@ struct InitView<'a> {
     set: String,
     threshold: u8,
     total: u8,
-    /// The shares themselves, where no directory was given.
+    /// The shares, if no output directory was given.
     #[serde(skip_serializing_if = "Option::is_none")]
     shares: Option<Vec<&'a str>>,
-    /// The holders' files, where one was.
+    /// The share files, if an output directory was given.
     #[serde(skip_serializing_if = "Option::is_none")]
     share_files: Option<Vec<&'a Path>>,
-    /// The file with the whole key, where it was asked for.
+    /// The file with the full key, if it was requested.
     #[serde(skip_serializing_if = "Option::is_none")]
     recovery_key: Option<PathBuf>,
 }
@@ -59,7 +60,7 @@ pub(super) fn run(arguments: &InitArgs, context: &Context) -> Result<()> {
     give_away(&RecoverySecret::generate(&*context.env.random), arguments, context)
 }
 
-/// Makes shares of a recovery key, and the files or the text that hand them out.
+/// Splits a recovery key into shares, and writes them to files or prints them.
 pub(super) fn give_away(
     secret: &RecoverySecret,
     arguments: &InitArgs,
@@ -86,7 +87,7 @@ pub(super) fn give_away(
     let recovery_pub =
         directory.map_or_else(|| PathBuf::from(RECOVERY_PUB), |dir| dir.join(RECOVERY_PUB));
     files.push((recovery_pub.clone(), file.to_text().into()));
-    // Half a set of shares is worse than none.
+    // Write all files or none, because a partial set of shares is worse than none.
     let made = private_file::create_all(&files)?;
 
     let texts: Vec<_> = shares.iter().map(RecoveryShare::to_text).collect();
@@ -103,7 +104,8 @@ pub(super) fn give_away(
         recovery_key: arguments.seed_file.clone(),
     };
     if is_shown {
-        // A key whose shares nobody has seen would seal backups that nobody can open.
+        // If the shares cannot be shown, discard the key. Backups encrypted to it could never be
+        // recovered.
         context.screen.show_secret(&view, InitView::describe).map_err(|error| {
             CliError::new(
                 Code::LocalIo,
@@ -121,8 +123,8 @@ pub(super) fn file_name(share: &RecoveryShare) -> String {
     format!("share-{}-of-{}.txt", share.index(), share.set().total())
 }
 
-/// Reads the shares back from their texts and rebuilds the key from the first and from the last of
-/// them, before anybody relies on them.
+/// Self-tests new shares: parses them back from text, and reconstructs the key from both the first
+/// and the last threshold of them.
 pub(super) fn prove(
     shares: &[RecoveryShare],
     public: RecoveryPublic,

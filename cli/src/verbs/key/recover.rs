@@ -1,6 +1,6 @@
-//! `strongroom key recover`: the keys of clusters that are gone, out of exported points, with the
-//! recovery key alone. Written as an agent keeps them, so that `restore --kek` and a new agent take
-//! them.
+//! `strongroom key recover`: extracts the keys of lost clusters from exported backups, using only
+//! the recovery key. The keys are written in the agent's format, for `restore --kek` or a new
+//! agent.
 
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
@@ -18,7 +18,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::private_file;
 
-/// As an agent's directory has them.
+/// The file names match those in an agent's directory.
 const KEK: &str = "kek.key";
 const SIGNING_KEY: &str = "signing.key";
 
@@ -49,15 +49,15 @@ struct PointView {
     point: String,
     cluster_id: String,
     directory: PathBuf,
-    /// The KEK that the point's keys are wrapped under, for `restore --kek`.
+    /// The KEK that wraps the backup's keys, for `restore --kek`.
     kek: PathBuf,
-    /// Those before it.
+    /// Earlier KEK generations.
     older_keks: Vec<PathBuf>,
     signing_key: PathBuf,
     trust: TrustView,
 }
 
-/// A point's keys, not yet written.
+/// The key files of one backup, before they are written.
 struct Keys {
     view: PointView,
     files: Vec<(PathBuf, Zeroizing<String>)>,
@@ -70,7 +70,7 @@ pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()
     let mut missing: BTreeSet<&str> = arguments.cluster.iter().map(String::as_str).collect();
     let mut recovered: Vec<Keys> = Vec::new();
     for file in &arguments.from {
-        // The keys are checked by themselves, whatever became of the rest.
+        // Accept a damaged export, because the keys are verified independently of the other data.
         let found = in_file(context, file, true).await?;
         let name = found.store.point().cluster_name.clone();
         if !arguments.cluster.is_empty() && !arguments.cluster.contains(&name) {
@@ -99,7 +99,7 @@ pub(super) async fn run(arguments: &RecoverArgs, context: &Context) -> Result<()
 
 fn keys_of(opened: &OpenedPoint, out: &Path) -> Result<Keys> {
     let info = opened.info();
-    // It becomes the name of a directory, and nobody signed it.
+    // The name is unsigned and becomes a directory name, so validate it.
     check_cluster_name(&info.cluster_name).map_err(|error| {
         CliError::new(Code::Damaged, format!("the backup has an invalid cluster name: {error}"))
     })?;
@@ -136,7 +136,7 @@ fn keys_of(opened: &OpenedPoint, out: &Path) -> Result<Keys> {
 fn write(recovered: &[Keys], out: &Path) -> Result<()> {
     private_file::make_directory(out)?;
     let mut made = Vec::new();
-    // Of a run before this one.
+    // Skip keys that an earlier run has already written.
     let is_there = |keys: &&Keys| {
         keys.files.iter().all(|(path, text)| {
             InputLimit::CREDENTIAL.read(path).is_ok_and(|there| *there == text.as_bytes())

@@ -1,7 +1,10 @@
-//! `strongroom key rotate`: a new recovery key for the fleet, named by the one before. Then every key
-//! bundle gets wraps for it: the agents make them by themselves, and for clusters that are gone they
-//! are made here, from shares of the key before. Until that is done both keys are needed, each for
-//! what is sealed to it.
+//! `strongroom key rotate`: replaces the fleet's recovery key with a new one, signed by the
+//! previous key.
+//!
+//! Every key bundle then needs wrapped keys for the new recovery key. Agents create them
+//! automatically. For clusters without an agent, this command creates them from shares of the
+//! previous key. Until that is finished, each key is needed for the bundles that are encrypted to
+//! it.
 
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
@@ -58,25 +61,25 @@ pub struct RotateArgs {
 
 #[derive(Serialize)]
 struct RotatedView {
-    /// The fleet's recovery key now.
+    /// Fingerprint of the new recovery key.
     fingerprint: String,
-    /// The one before.
+    /// Fingerprint of the previous recovery key.
     former: String,
     recovery_pub: PathBuf,
     share_files: Vec<PathBuf>,
     set: String,
     threshold: u8,
     total: u8,
-    /// Key bundles that are sealed to the key before.
+    /// Number of key bundles that are still encrypted to the previous key.
     owed: usize,
 }
 
 #[derive(Serialize)]
 struct FinishedView {
     cluster: String,
-    /// Key bundles that have wraps for the new key now.
+    /// Number of key bundles that were rewrapped for the new key.
     renewed: usize,
-    /// Those that the key did not open.
+    /// Number of key bundles that could not be rewrapped.
     left: usize,
 }
 
@@ -133,7 +136,8 @@ async fn begin(
         .await;
     if let Err(error) = rotated {
         let error = CliError::from(error);
-        // Refused: nobody will ever need the new key. All else may have been done.
+        // After a definite rejection, the new key is useless and its files are removed. After any
+        // other error, the rotation may have succeeded.
         if !error.code().is_retryable() && error.code() != Code::Internal {
             return Err(error);
         }
@@ -160,7 +164,8 @@ async fn begin(
     context.screen.show(&view, RotatedView::describe)
 }
 
-/// The root authority's key for the new recovery key; nothing in a fleet without one.
+/// Re-encrypts the root CA key to the new recovery key. Returns empty bytes if the fleet has no
+/// such key.
 fn reseal_root(
     known: &v1::GetKeyStatusResponse,
     fleet: FleetId,
@@ -193,7 +198,8 @@ async fn finish(
     let known = ask(client, false).await?;
     let newest = status::recovery_of(&known)?;
     let held = recovery.secret().public();
-    // A coordinator could offer a key of its own to seal to (invariant K3).
+    // Verify the chain of signatures, because a coordinator could offer its own key to encrypt to
+    // (invariant K3).
     let steps =
         known.former.iter().map(status::former_of).collect::<Result<Vec<FormerRecovery>>>()?;
     if !held.leads_to(client.fleet(), &steps, &newest) {
@@ -262,7 +268,7 @@ async fn finish(
     Ok(())
 }
 
-/// Makes new wraps for one key bundle from the key before.
+/// Rewraps one key bundle for the new recovery key, using the previous one.
 async fn renew(
     cluster: &str,
     owed: &v1::OwedKeyBundle,
@@ -277,7 +283,7 @@ async fn renew(
     let info = store.point().clone();
     let wraps = read_small(&*store, info.wraps, BundleKind::Wraps).await;
     let keys = read_small(&*store, info.key_bundle, BundleKind::Key).await;
-    // Given up before the new file comes: it may not replace what somebody reads.
+    // Release the read lease first, because a file that is being read cannot be replaced.
     store.end().await;
     let opening = |error: bundle::OpenError| CliError::new(error.code(), error.to_string());
     let expect = Expect::of(info.fleet, info.cluster);

@@ -1,5 +1,5 @@
-//! `strongroom key split`: shares of a recovery key that was kept whole in a file, for its holders.
-//! The key stays the same, so nothing that is sealed to it has to change.
+//! `strongroom key split`: splits a recovery key file into shares. The key does not change, so
+//! nothing has to be re-encrypted.
 
 use std::path::PathBuf;
 

@@ -1,5 +1,5 @@
-//! `strongroom key status`: what a `recovery.pub` says, or what the fleet knows of the recovery key:
-//! what is still sealed to a former one, and which holders showed their shares.
+//! `strongroom key status`: describes a `recovery.pub`, or the fleet's recovery key, including key
+//! bundles that are still encrypted to a previous key and share attestations.
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -29,11 +29,11 @@ pub struct StatusArgs {
     pub stale: bool,
 }
 
-/// What is public of a recovery key.
+/// Public information about a recovery key.
 #[derive(Serialize)]
 pub(super) struct StatusView {
     fingerprint: String,
-    /// The shares that were made; none are known of a key made before there were shares.
+    /// The share set. `None` for a key that predates shares.
     shares: Option<SharesView>,
 }
 
@@ -55,18 +55,18 @@ impl From<&RecoveryPublicFile> for StatusView {
     }
 }
 
-/// What the fleet knows.
+/// The fleet's key status.
 #[derive(Serialize)]
 struct FleetView {
     fingerprint: String,
-    /// Recovery keys before it, oldest first.
+    /// Previous recovery keys, oldest first.
     former: Vec<FormerView>,
-    /// Clusters with key bundles that are sealed to a former key.
+    /// Clusters with key bundles that are encrypted to a previous key.
     owed: Vec<OwedView>,
-    /// Whether a rotation is under way.
+    /// Whether a rotation is in progress.
     rotating: bool,
     attested: Vec<AttestedView>,
-    /// Too few holders showed their shares in the last 180 days.
+    /// Whether too few shares were attested in the last 180 days.
     attest_overdue: bool,
     clusters: Vec<ClusterView>,
 }
@@ -74,9 +74,9 @@ struct FleetView {
 #[derive(Serialize)]
 struct FormerView {
     fingerprint: String,
-    /// Whether nothing is sealed to it any more.
+    /// Whether no key bundle is encrypted to this key anymore.
     finished: bool,
-    /// When it was followed by the next, RFC 3339.
+    /// Time at which the key was replaced, in RFC 3339 format.
     until: String,
 }
 
@@ -92,19 +92,19 @@ struct AttestedView {
     share: u32,
     threshold: u32,
     total: u32,
-    /// RFC 3339.
+    /// Attestation time in RFC 3339 format.
     at: String,
 }
 
-/// A cluster whose keys somebody has to know of.
+/// A cluster with noteworthy key state.
 #[derive(Serialize)]
 struct ClusterView {
     cluster: String,
     lineage: u32,
-    /// Orders to the agent that it has not fulfilled.
+    /// Whether the agent has yet to complete a requested rotation.
     kek_ordered: bool,
     dek_ordered: bool,
-    /// Its signing key waits for `cluster approve-lineage`.
+    /// Whether the signing key is waiting for `cluster approve-lineage`.
     unapproved: bool,
 }
 
@@ -126,7 +126,6 @@ pub(super) async fn run(arguments: &StatusArgs, context: &Context) -> Result<()>
     })
 }
 
-/// Asks the fleet.
 pub(super) async fn ask(
     client: &Arc<FleetClient>,
     stale: bool,
@@ -146,12 +145,12 @@ fn public(hpke: &[u8], signing: &[u8]) -> Result<RecoveryPublic> {
     Ok(RecoveryPublic { hpke: half(hpke)?, signing: half(signing)? })
 }
 
-/// The fleet's recovery key, as it says.
+/// Returns the recovery key that the coordinators report.
 pub(super) fn recovery_of(answer: &v1::GetKeyStatusResponse) -> Result<RecoveryPublic> {
     public(&answer.recovery_hpke, &answer.recovery_signing)
 }
 
-/// A former one, with what it signed.
+/// Parses a previous recovery key and its signature of the successor.
 pub(super) fn former_of(row: &v1::FormerRecoveryKey) -> Result<FormerRecovery> {
     let signature =
         row.signature[..].try_into().map_err(|_| no_sense("a signature must be 64 bytes long"))?;

@@ -1,5 +1,5 @@
-//! `strongroom key verify`: proves that shares open a real key bundle, of an exported point or taken
-//! from a coordinator's disk. Writes nothing, not even what was seen.
+//! `strongroom key verify`: checks that shares decrypt a real key bundle, from an export or a
+//! coordinator's disk. It writes nothing, not even pins.
 
 use std::io::Read;
 use std::path::{Path, PathBuf};
@@ -16,7 +16,7 @@ use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::recovery::Recovery;
 
-/// A key bundle is a keyring and the sources' secrets: larger ones are none.
+/// A key bundle holds only a keyring and the sources' secrets, so a larger file cannot be one.
 const KEY_BUNDLE_LIMIT: InputLimit = InputLimit::new(256 << 20, "a key bundle");
 
 /// Arguments of `key verify`.
@@ -35,18 +35,18 @@ pub struct VerifyArgs {
 #[derive(Serialize)]
 struct VerifyView {
     opened: bool,
-    /// Of the recovery key.
+    /// Fingerprint of the recovery key.
     fingerprint: String,
-    /// The set of shares that rebuilt it.
+    /// The share set that reconstructed the key.
     set: Option<String>,
     fleet_id: String,
     cluster_id: String,
-    /// The exported point, where it is one.
+    /// The backup ID, if the file is an export.
     point: Option<String>,
     key_bundle: String,
-    /// Fingerprint of the key that signed it, to compare.
+    /// Fingerprint of the signing key, for the user to compare.
     signer: String,
-    /// Keys in it.
+    /// Number of KEKs in the bundle.
     keks: usize,
     deks: usize,
 }
@@ -156,7 +156,7 @@ fn open_bundle(arguments: &VerifyArgs, recovery: &Recovery) -> Result<VerifyView
     })
 }
 
-/// Whether a file is a bundle as coordinators keep them, and so no export.
+/// Returns whether a file is a raw bundle, as coordinators store it, and not an export.
 fn is_bundle(path: &Path) -> Result<bool> {
     let mut lead = Vec::with_capacity(LEAD_BYTES);
     input_file::open_regular(path)

@@ -1,4 +1,4 @@
-//! `strongroom neuvector diff`.
+//! `strongroom neuvector diff`: compares two NeuVector exports by key and field.
 
 use std::collections::BTreeSet;
 use std::path::PathBuf;
@@ -32,7 +32,7 @@ pub struct DiffArgs {
 #[derive(Serialize)]
 struct DiffView {
     keys: Vec<KeyView>,
-    /// Those that only one of the two has, which are not compared.
+    /// Sections that are not compared because only one export has them.
     sections_left_out: Vec<&'static str>,
 }
 
@@ -48,7 +48,7 @@ struct KeyView {
 #[derive(Serialize)]
 struct FieldView {
     field: String,
-    /// Whether it is sealed and did not open, so that it may be the same.
+    /// Whether the field is encrypted and could not be decrypted, so that it may be unchanged.
     unopened: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     old: Option<Value>,

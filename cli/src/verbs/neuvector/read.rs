@@ -1,4 +1,4 @@
-//! `strongroom neuvector list` and `get`.
+//! `strongroom neuvector list` and `get`: print the keys and values of a NeuVector export.
 
 use std::path::PathBuf;
 
@@ -35,12 +35,12 @@ struct ListView {
 #[derive(Serialize)]
 struct KeyView {
     key: String,
-    /// Of a rule that is in force: its place in its list, from 1.
+    /// For an active rule, its one-based position in the rule list.
     #[serde(skip_serializing_if = "Option::is_none")]
     place: Option<usize>,
     about: String,
     sealed_fields: Vec<String>,
-    /// Where a store Secret is at hand: those that it does not open.
+    /// The fields that the store Secret cannot decrypt. `None` if there is no store Secret.
     #[serde(skip_serializing_if = "Option::is_none")]
     unopened_fields: Option<Vec<String>>,
 }
@@ -85,7 +85,7 @@ pub(super) fn list(arguments: &ReadArgs, context: &Context) -> Result<()> {
     })
 }
 
-/// Of several keys, in their order.
+/// The values of several keys, in order.
 #[derive(Serialize)]
 struct ValuesView {
     keys: Vec<ValueView>,
@@ -123,7 +123,7 @@ pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
                 .collect()
         })?,
     }
-    // What stands in its place looks like a value.
+    // Report a failure, because the printed ciphertext looks like a real value.
     let Some((field, why)) = shut.first() else { return Ok(()) };
     let code = match why {
         Shut::KeyMissing(_) | Shut::OtherBuild => Code::KeyMissing,
@@ -140,7 +140,7 @@ pub(super) fn get(arguments: &ReadArgs, context: &Context) -> Result<()> {
         .with_remedy("pass the store Secret of the same installation with --keys"))
 }
 
-/// JSON that drives no terminal, and is JSON still.
+/// Escapes terminal control characters while keeping the line valid JSON.
 fn escaped(line: &str) -> String {
     let one =
         |c: char| if c.is_control() { format!("\\u{:04x}", u32::from(c)) } else { c.to_string() };

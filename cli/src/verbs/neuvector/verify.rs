@@ -1,4 +1,4 @@
-//! `strongroom neuvector verify`.
+//! `strongroom neuvector verify`: checks that a NeuVector export is complete and can be decrypted.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::verbs::archive::sheet;
 
-/// Fields that are named one by one.
+/// Maximum number of undecryptable fields listed individually.
 const FIELDS_TOLD_MAX: usize = 20;
 
 /// Arguments of `neuvector verify`.
@@ -37,16 +37,16 @@ struct View<'a> {
     /// Empty, `master` or `joint`.
     federation_role: &'a str,
     keys: usize,
-    /// How many keys each has.
+    /// Number of keys per endpoint.
     endpoints: BTreeMap<&'a str, usize>,
     lacking: &'a [&'static str],
-    /// Endpoints without a key, of which nobody can tell whether they had one.
+    /// Endpoints without keys. The export does not show whether they were empty or omitted.
     empty: Vec<&'static str>,
-    /// Whether a store Secret was at hand.
+    /// Whether a store Secret was available.
     has_secret: bool,
     sealed_fields: usize,
     opened_fields: usize,
-    /// By the numbers of the store Secret's keys.
+    /// Field counts by store Secret key number.
     fields_by_key: BTreeMap<u32, KeyView>,
     fields_under_fixed_key: usize,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -109,7 +109,7 @@ pub(super) fn run(arguments: &VerifyArgs, context: &Context) -> Result<()> {
     require(&arguments.file, &verdict)
 }
 
-/// Refuses an export that is not whole.
+/// Fails unless the export is intact.
 pub(super) fn require(file: &Path, verdict: &Verdict) -> Result<()> {
     let example = |is_it: fn(&Shut) -> bool| {
         let first = verdict.shut().find(|(_, shut)| is_it(shut)).or(verdict.shut().next());

@@ -1,4 +1,5 @@
-//! `strongroom neuvector split` and `join`: an export in the two forms that NeuVector restores from.
+//! `strongroom neuvector split` and `join`: convert an export between the two formats that
+//! NeuVector restores from.
 
 use std::path::{Path, PathBuf};
 
@@ -52,9 +53,9 @@ struct JudgedArgs {
 struct View {
     to: String,
     keys: usize,
-    /// The numbers that the store Secret has to have.
+    /// The key numbers that the store Secret must contain.
     needs_keys: Vec<u32>,
-    /// Whether those at hand were seen to open it.
+    /// Whether the available keys decrypted every field.
     opened: bool,
     #[serde(skip_serializing_if = "Option::is_none")]
     advisory: Option<&'static str>,
@@ -109,7 +110,7 @@ pub(super) fn split(SplitArgs { file, to, judged }: &SplitArgs, context: &Contex
         return Err(CliError::new(Code::Partial, words)
             .with_remedy("export all sections, or pass --as-it-is to write it anyway"));
     }
-    // Controllers that find this one file take the rest for empty.
+    // Write the version file last. Controllers that find it treat any missing file as empty.
     let staging = Staging::begin(to, VERSION_FILE)?;
     for (name, text) in export.volume() {
         private_file::create(&staging.path().join(name), text.as_bytes())?;

@@ -1,4 +1,5 @@
-//! Who belongs to the coordinators, who votes, who leads.
+//! Raft membership commands: list, add, promote, remove and move coordinators, and transfer
+//! leadership.
 
 use std::time::Duration;
 
@@ -17,9 +18,9 @@ use crate::listing;
 use crate::operator;
 use crate::views::StatusView;
 
-/// How long the leader may take to pass on a new address.
+/// Time that the leader has to propagate a new address.
 const MOVE_SECONDS: u64 = 30;
-/// Between two looks at a change under way.
+/// Interval between status checks during a membership change.
 const LOOK: Duration = Duration::from_millis(250);
 
 /// Arguments of `node list`.
@@ -85,7 +86,7 @@ struct ChangedView {
     node_id: u64,
     /// `promoted` or `removed`.
     change: &'static str,
-    /// Whether it is made, and not only begun.
+    /// Whether the change has finished, and not only started.
     done: bool,
 }
 
@@ -101,7 +102,7 @@ pub(super) async fn list(arguments: &ListArgs, context: &Context) -> Result<()> 
     operator::hear(&client, &status).await;
     let view = StatusView::from(&status);
     if context.screen.is_json() {
-        // What a program needs to follow a change, without the clusters.
+        // Omit the clusters. Scripts need only the nodes and the ongoing change.
         return context.screen.show(&NodesView::of(&view), |_| String::new());
     }
     context.screen.show(&view, StatusView::node_rows)
@@ -210,7 +211,7 @@ fn show(view: ChangedView, context: &Context) -> Result<()> {
     ))
 }
 
-/// Waits until the change is over; whether it is.
+/// Waits for the membership change to finish. Returns `false` on a timeout.
 async fn finished(
     client: &Client,
     wait_seconds: u64,
@@ -223,7 +224,7 @@ async fn finished(
         match status(client).await {
             Ok(status) if status.change.is_none() && is_made(&status) => return Ok(true),
             Ok(_) => {}
-            // The change is on record: it goes on when a majority is there again.
+            // The change is recorded and resumes when a quorum is available again.
             Err(error) if matches!(error.code(), Code::Unavailable | Code::DeadlineExceeded) => {}
             Err(error) => return Err(error),
         }

@@ -1,4 +1,4 @@
-//! `strongroom node token`: a one-time token by which a coordinator joins.
+//! `strongroom node token`: issues a one-time token with which a coordinator joins the fleet.
 
 use clap::Args;
 use proto::v1;
@@ -43,7 +43,7 @@ pub(super) async fn make(arguments: TokenArgs, context: &Context) -> Result<()> 
     let status = members::status(&client).await?;
     let fleet = FleetId::from_slice(&status.fleet_id)
         .map_err(|_| CliError::new(Code::Internal, "the coordinator's status has no fleet ID"))?;
-    // Those that vote stay; who is only learning may be the next to go.
+    // List voters first, because learners are more likely to be removed.
     let (voters, learners): (Vec<_>, Vec<_>) = status.nodes.iter().partition(|node| node.voter);
     let addresses = voters.into_iter().chain(learners).map(|node| node.address.clone());
     let token = JoinToken::draw(fleet, root, addresses, &*context.env.random)?;

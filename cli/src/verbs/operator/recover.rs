@@ -1,5 +1,5 @@
-//! `strongroom operator recover`: an admin again, where every admin's directory is lost. It takes a
-//! coordinator's files and the recovery key; neither is enough.
+//! `strongroom operator recover`: issues new admin credentials when all admins' directories are
+//! lost. It requires both a coordinator's files and the recovery key.
 
 use std::path::PathBuf;
 
@@ -19,7 +19,7 @@ use crate::environment;
 use crate::error::{CliError, Result};
 use crate::verbs::opening::RecoveryArgs;
 
-/// The token is used at once.
+/// Short, because the token is used immediately.
 const TTL_MS: u64 = 10 * 60 * 1000;
 
 /// Arguments of `operator recover`.
@@ -39,7 +39,7 @@ pub struct RecoverArgs {
     pub dir: Option<PathBuf>,
 }
 
-/// `host:port` at which a coordinator that listens here is reached from its own host.
+/// Returns the `host:port` at which a coordinator is reachable from its own host.
 fn own_address(listen: &str) -> String {
     let Some((host, port)) = listen.rsplit_once(':') else { return listen.to_owned() };
     match host {
@@ -64,7 +64,7 @@ pub(super) async fn run(arguments: RecoverArgs, context: &Context) -> Result<Enr
     let env = &context.env;
     let client = FleetClient::new(env.clone(), coordinators.clone(), &tls, RetryPolicy::default())?;
     let pinned = recovery.secret().public().fingerprint();
-    // Its root is known when the fleet has named it.
+    // The root is filled in after the coordinators have reported it.
     let mut token =
         EnrolToken::draw(TokenKind::Operator, fleet, [0; 32], pinned, &coordinators, &*env.random)?;
     let admission = AdminAdmission { fleet, token: token.hash(), name: arguments.name.clone() };

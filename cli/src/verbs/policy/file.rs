@@ -1,4 +1,4 @@
-//! A policy file from the disk, or the default.
+//! Loads a policy file from disk, or the built-in default.
 
 use std::path::Path;
 
@@ -11,7 +11,7 @@ use proto_types::{Code, file_text};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 
-/// The file as it is sent, and what it says.
+/// Returns the file as a request message and in parsed form.
 pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
     let name = path.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let text = match path.as_os_str() == "default" {
@@ -29,7 +29,7 @@ pub(crate) fn read(path: &Path) -> Result<(v1::PolicyFile, PolicyFile)> {
     Ok((v1::PolicyFile { name, text }, file))
 }
 
-/// Says what a file that is taken may not be meant to say.
+/// Warns about valid policies without a period rule, which may prune more than intended.
 pub(crate) fn warn(file: &PolicyFile, context: &Context) {
     let counts_periods = |keep: &Keep| Rule::CALENDAR.into_iter().any(|rule| keep.get(rule) > 0);
     let all = &file.policies.list;

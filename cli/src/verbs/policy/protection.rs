@@ -5,7 +5,7 @@ use proto::v1;
 
 use crate::views::first_names;
 
-/// The warning, if there is a gap. `level` is the fleet's active feature level.
+/// Returns a warning if a component is too old. `level` is the fleet's active feature level.
 pub(crate) fn gap<'a>(
     level: u32,
     clusters: impl Iterator<Item = &'a v1::Cluster>,

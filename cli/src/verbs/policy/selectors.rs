@@ -47,7 +47,7 @@ pub(super) async fn check_if_reachable(file: &PolicyFile, context: &Context) {
     ));
 }
 
-/// The warning for a policy that applies to no cluster.
+/// Returns the warning for a policy that applies to no cluster.
 pub(super) fn unused_policy(name: &str) -> String {
     format!(
         "policy {name} matches no cluster. Selectors compare labels literally, without wildcards; \
@@ -55,7 +55,8 @@ pub(super) fn unused_policy(name: &str) -> String {
     )
 }
 
-/// One warning for each policy without clusters, and for each unmatched value in the other policies.
+/// Returns a warning for each policy without clusters, and for each unmatched value in the other
+/// policies.
 fn unmatched(file: &PolicyFile, clusters: &[v1::Cluster]) -> Vec<String> {
     let mut warnings = Vec::new();
     for policy in file.policies.list.iter().filter(|policy| !policy.clusters.0.is_empty()) {

@@ -1,4 +1,4 @@
-//! `strongroom policy show`: the policies that count, and what they mean for one cluster.
+//! `strongroom policy show`: shows the active policies and their effect on a cluster.
 
 use clap::Args;
 use proto::fleet_client::FleetClient;

@@ -1,4 +1,4 @@
-//! Names a backup that can be restored when the requested one lacks bundles.
+//! Suggests a restorable backup when the requested one has missing bundles.
 
 use std::time::Duration;
 
@@ -14,7 +14,7 @@ use crate::output::count;
 use crate::verbs::backup::points;
 use crate::when;
 
-/// The longest time that an error waits for its advice.
+/// Maximum time spent looking up a suggestion.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// Coordinators record a missing bundle shortly after a read finds it missing.
 const POLLS: u32 = 8;
@@ -63,7 +63,8 @@ pub(super) async fn explain(
     CliError::new(error.code(), message).with_remedy(remedy)
 }
 
-/// The number of missing bundles and the cluster's backups, once the coordinators know of the loss.
+/// Waits until the coordinators have recorded the loss, then returns the number of missing bundles
+/// and the cluster's backups.
 async fn list_once_absent(
     failed: &PointInfo,
     context: &Context,

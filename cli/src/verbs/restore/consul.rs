@@ -1,4 +1,4 @@
-//! The options of `strongroom restore` that are about Consul: into which one, and by what token.
+//! The Consul flags of `strongroom restore`: address, TLS and token.
 
 use std::path::PathBuf;
 
@@ -37,12 +37,12 @@ pub(super) struct ConsulArgs {
 }
 
 impl ConsulArgs {
-    /// The Consul, if one is restored into.
+    /// Returns the Consul target, if `--to-consul` was passed.
     pub(super) fn target(&self) -> Result<Option<Box<dyn Target>>> {
         if !self.to_consul {
             return Ok(None);
         }
-        // As Consul's own program reads it.
+        // Choose the scheme as the Consul CLI does.
         let with_scheme = |address: String| match variable("CONSUL_HTTP_SSL").as_deref() {
             _ if address.contains("://") => address,
             Some("true" | "1") => format!("https://{address}"),

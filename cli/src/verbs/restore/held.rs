@@ -1,4 +1,4 @@
-//! Names the backup to restore instead when the chosen one is empty or was made after a loss of data.
+//! Suggests an earlier backup when the selected one is empty or was made after a data loss.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,7 +16,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::quoted;
 
-/// A restore does not wait longer for this advice.
+/// Maximum time spent looking up a suggestion.
 const TIMEOUT: Duration = Duration::from_secs(10);
 /// The flags that choose a backup. Each takes a value.
 const SELECTORS: [&str; 4] = ["--cluster", "--at", "--point", "--backup"];
@@ -79,7 +79,7 @@ fn without_operand(mut words: Vec<String>, operand: Option<&String>) -> Vec<Stri
     words
 }
 
-/// The user's command line with another backup in place of the chosen one.
+/// Returns the user's command line with `point` in place of the selected backup.
 fn command(mut arguments: impl Iterator<Item = String>, point: &str) -> String {
     let mut words = vec!["strongroom".to_owned()];
     while let Some(argument) = arguments.next() {
@@ -92,7 +92,8 @@ fn command(mut arguments: impl Iterator<Item = String>, point: &str) -> String {
     format!("{} --point {point}", words.join(" "))
 }
 
-/// The earlier backups to recommend, oldest first. Failing to look them up does not fail the restore.
+/// Returns the earlier backups to recommend, oldest first. A failed lookup does not fail the
+/// restore.
 pub(super) async fn find(
     opened: &OpenedPoint,
     arguments: &RestoreArgs,
@@ -126,7 +127,7 @@ async fn look_up(
     });
     let findings = match listing.await {
         Ok(listed) => listed.findings,
-        // Coordinators that are this old hold no backups for findings.
+        // Coordinators this old do not hold backups for findings.
         Err(error) if error.code() == Code::UnsupportedVersion => Vec::new(),
         Err(error) => return Err(error.into()),
     };
@@ -158,7 +159,7 @@ fn is_empty(opened: &OpenedPoint, is_chosen: impl Fn(&String) -> bool) -> bool {
     !items.any(|item| item.kind != ItemKind::Directory && is_chosen(&item.key.source))
 }
 
-/// The error for a restore of `sources` that had nothing to restore.
+/// Returns the error for a restore of `sources` that had nothing to restore.
 pub(super) fn empty_error(opened: &OpenedPoint, sources: &BTreeSet<String>) -> Option<CliError> {
     // A safety file or a partly damaged export reports its own result.
     if opened.is_safety_file()

@@ -1,4 +1,4 @@
-//! The options of `strongroom restore` that are about Kubernetes: into which cluster, and which objects.
+//! The Kubernetes flags of `strongroom restore`: the target cluster and object filters.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -49,18 +49,18 @@ pub(crate) struct KubernetesArgs {
     pub(super) socket: Option<PathBuf>,
 }
 
-/// Whether an item is at home in a cluster.
+/// Returns whether an item is a Kubernetes object.
 pub(super) fn is_object(item: &Item) -> bool {
     item.kind == ItemKind::Object
 }
 
 impl KubernetesArgs {
-    /// How the cluster is reached.
+    /// Returns the kubeconfig and context to connect with.
     pub(super) fn connection(&self) -> Connection {
         Connection { kubeconfig: self.kubeconfig.clone(), context: self.context.clone() }
     }
 
-    /// The cluster, if one is restored into.
+    /// Returns the Kubernetes target, if one was selected.
     pub(super) fn target(&self) -> Result<Option<Box<dyn Target>>> {
         if !self.to_kubernetes {
             return Ok(None);
@@ -70,7 +70,7 @@ impl KubernetesArgs {
         Ok(Some(Box::new(Cluster { connection, namespaces, into_cluster })))
     }
 
-    /// Which objects are restored, by what they are.
+    /// Returns the filter for kinds, namespaces and labels.
     pub(super) fn filter(&self) -> Result<Option<Arc<dyn Filter>>> {
         self.filter_with(KindCatalog::default())
     }
@@ -111,7 +111,7 @@ impl KubernetesArgs {
     }
 }
 
-/// Namespaces that become others.
+/// Parses `--map-namespace` pairs.
 fn moved(pairs: &[String]) -> Result<BTreeMap<String, String>> {
     let mut namespaces = BTreeMap::new();
     for pair in pairs {
@@ -119,7 +119,7 @@ fn moved(pairs: &[String]) -> Result<BTreeMap<String, String>> {
             .split_once('=')
             .filter(|(from, to)| !from.is_empty() && !to.is_empty())
             .ok_or_else(|| CliError::usage("--map-namespace: expected FROM=TO"))?;
-        // The same rule.
+        // Namespaces follow the same naming rule as clusters.
         if check_cluster_name(to).is_err() {
             return Err(CliError::usage(format!(
                 "--map-namespace: {to:?} is not a valid namespace name: use 1 to 63 lowercase letters, \

@@ -1,4 +1,5 @@
-//! What was made after a point and is lost now, for the targets that ask for it.
+//! Finds later backups with items that were created after the restored backup and have since been
+//! lost, for targets that request them.
 
 use std::sync::Arc;
 
@@ -13,14 +14,15 @@ use crate::error::Result;
 use crate::verbs::backup::lost::since;
 use crate::verbs::opening::in_fleet;
 
-/// Gives each part of a plan the later point that it asks for. What is in `given` has to be given back to the fleet.
+/// Provides each part of a plan with the later backup that it requests. The caller must release the
+/// read leases of the backups in `given`.
 pub(super) async fn give(
     way: &Way<'_>,
     opened: &OpenedPoint,
     plan: &mut Plan<'_>,
     given: &mut Vec<Arc<OpenedPoint>>,
 ) -> Result<()> {
-    // A file holds one point.
+    // An export file contains only one backup.
     for part in plan.parts_mut().filter(|_| way.arguments.from.is_none()) {
         let Some(wanted) = part.wants_later() else { continue };
         if let Some(later) = find(way, opened, &wanted).await? {

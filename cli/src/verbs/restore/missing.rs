@@ -1,5 +1,5 @@
-//! What was asked for and is not in the point, and what comes back without what it leads to: told before anything
-//! is touched.
+//! Diagnostics for a restore's selection: requested items that are not in the backup, and symlinks
+//! whose targets are not selected. Warnings are printed before anything is modified.
 
 use std::ffi::OsStr;
 use std::os::unix::ffi::OsStrExt;
@@ -21,10 +21,10 @@ use crate::output::Screen;
 use crate::verbs::backup::lost::Lost;
 use crate::when;
 
-/// Links that are told one by one.
+/// Maximum number of dangling symlinks reported individually.
 const LINKS_TOLD_MAX: usize = 5;
 
-/// Tells what was asked for and is not in the point, beside what is.
+/// Warns about flags that match nothing in the backup, and returns them.
 pub(super) async fn unmet(
     opened: &OpenedPoint,
     choice: &Choice,
@@ -48,7 +48,7 @@ pub(super) async fn unmet(
     Ok(unmet)
 }
 
-/// Tells of links that lead nowhere, because what they lead to is in the point and was not chosen.
+/// Warns about symlinks whose targets are in the backup but were not selected, and returns them.
 pub(super) fn dangling(plan: &Plan<'_>, screen: &Screen) -> Vec<Dangling> {
     let left: Vec<Dangling> = plan.parts().flat_map(|part| part.dangling()).collect();
     for Dangling { link, needs } in left.iter().take(LINKS_TOLD_MAX) {
@@ -64,7 +64,7 @@ pub(super) fn dangling(plan: &Plan<'_>, screen: &Screen) -> Vec<Dangling> {
     left
 }
 
-/// A source that the point does not have is a mistake, and not one that has nothing.
+/// Fails if the backup has no such source, instead of treating it as empty.
 pub(super) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result<()> {
     let sources = || opened.manifest().proofs.iter().map(|proof| proof.source.as_str());
     match source {
@@ -78,7 +78,7 @@ pub(super) fn check_source(opened: &OpenedPoint, source: Option<&str>) -> Result
     }
 }
 
-/// Says of a restore that found nothing where it is.
+/// Extends a `NOTHING_MATCHES` error with where the requested items can be found.
 pub(super) async fn explained(error: CliError, way: &Way<'_>, opened: &OpenedPoint) -> CliError {
     if error.code() != Code::NothingMatches {
         return error;
@@ -131,14 +131,15 @@ pub(super) async fn explained(error: CliError, way: &Way<'_>, opened: &OpenedPoi
     lost.explain(error, context).await
 }
 
-/// Restored into a directory, each of several sources is beneath its name.
+/// Returns whether `exclude` matches an item. With several sources, a directory restore prefixes
+/// each path with the source name, so that form also matches.
 fn is_left_out(item: &Item, exclude: &Patterns, is_of_several: bool) -> bool {
     let (path, kind) = (&item.key.path, item.kind);
     let in_source = || [item.key.source.as_bytes(), b"/", path].concat();
     exclude.matches_item(path, kind) || is_of_several && exclude.matches_item(&in_source(), kind)
 }
 
-/// Tells whoever restores from the newest point, and gets nothing, where to look.
+/// Prints a hint if a restore from the latest backup changed nothing.
 pub(super) fn idle(opened: &OpenedPoint, is_idle: bool, context: &Context) {
     let committed = opened.info().committed_ms;
     let age = when::age(committed, LogTime::max(context.log_now(), committed));
@@ -147,8 +148,8 @@ pub(super) fn idle(opened: &OpenedPoint, is_idle: bool, context: &Context) {
     }
 }
 
-/// What is missed may have been deleted before the newest point was made. Who asked for a moment or a point has
-/// thought of that.
+/// Returns a hint that the item may have been deleted before the latest backup. It is unnecessary
+/// if the user chose a backup or a time.
 fn of_idle(offered: Offered, is_idle: bool, age: &str) -> Option<String> {
     (is_idle && offered == Offered::Newest).then(|| {
         format!(

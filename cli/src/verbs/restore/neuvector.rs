@@ -1,4 +1,4 @@
-//! The options of `strongroom restore` that are about NeuVector: into which one, by what credential, and which way.
+//! The NeuVector flags of `strongroom restore`: address, credentials and restore behavior.
 
 use std::path::PathBuf;
 use std::time::Duration;
@@ -49,7 +49,7 @@ pub(super) struct NeuVectorArgs {
 }
 
 impl NeuVectorArgs {
-    /// The NeuVector, if one is restored into.
+    /// Returns the NeuVector target, if `--to-neuvector` was passed.
     pub(super) fn target(&self, cluster: &KubernetesArgs) -> Result<Option<Box<dyn Target>>> {
         if !self.to_neuvector {
             return Ok(None);
@@ -79,13 +79,13 @@ impl NeuVectorArgs {
     }
 }
 
-/// Patterns with the short names of keys written out.
+/// Expands short key names in patterns.
 pub(super) fn in_full(patterns: &[String]) -> Vec<String> {
     let one = |pattern: &String| {
         let is_short = !pattern.trim_start_matches('/').starts_with(endpoint::PREFIX);
         match &endpoint::meant(pattern)[..] {
             [key] if is_short => format!("{}{key}", endpoint::PREFIX),
-            // Both kinds of admission rules: an id is of one of them.
+            // A rule ID can belong to either kind of admission rule, so match both.
             [deny, _] => format!("{}{}", endpoint::PREFIX, deny.replacen("/deny", "/*", 1)),
             _ => pattern.clone(),
         }

@@ -1,4 +1,5 @@
-//! A point in the fleet that holds what is about to be overwritten, so that no safety file is needed.
+//! Finds a backup that contains the data that a restore is about to overwrite, so that no safety
+//! file is needed.
 
 use agent::OpenedPoint;
 use agent::point_store::PointSelector;
@@ -9,8 +10,8 @@ use super::{Way, targets};
 use crate::verbs::backup::now;
 use crate::verbs::opening::in_fleet;
 
-/// The newest point of the cluster, or one that its agent makes now. `None` where there is none that holds it:
-/// then a safety file is made.
+/// Returns the cluster's latest backup, or one that its agent takes now, if it contains that data.
+/// With `None`, a safety file is written instead.
 pub(super) async fn keeping(
     way: &Way<'_>,
     opened: &OpenedPoint,

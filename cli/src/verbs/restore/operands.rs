@@ -194,7 +194,8 @@ impl ObjectSearch {
         opened.manifest().items.iter().filter(|item| self.matches(item)).collect()
     }
 
-    /// The error for a missing object. It names an older backup or another namespace that has the object.
+    /// Returns the error for a missing object. It names an older backup or another namespace that
+    /// has the object.
     async fn not_found(
         self,
         arguments: &RestoreArgs,

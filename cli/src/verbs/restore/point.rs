@@ -1,4 +1,4 @@
-//! Which point is restored, and what people are told of it.
+//! Selects the backup to restore and describes it to the user.
 
 use agent::OpenedPoint;
 use agent::point_store::{Offered, PointInfo, PointSelector, ProofInfo};
@@ -38,7 +38,7 @@ pub(super) async fn find(arguments: &RestoreArgs, context: &Context) -> Result<F
     }
 }
 
-/// Where a cluster's points begin, for who asked for one before.
+/// Returns a remedy that names the cluster's oldest backup, for when the requested time is earlier.
 async fn first_point(cluster: &str, arguments: &RestoreArgs, context: &Context) -> Option<String> {
     let (_, client) = crate::operator::connect(context).ok()?;
     let first =
@@ -48,15 +48,15 @@ async fn first_point(cluster: &str, arguments: &RestoreArgs, context: &Context) 
     Some(format!("the oldest backup was committed at {committed}: {hint}"))
 }
 
-/// Which point of which cluster.
+/// The cluster and backup to restore.
 struct Sought {
     cluster: String,
     selector: PointSelector,
-    /// As of when, where that was said.
+    /// The value of `--at`, if it was passed.
     at: Option<Moment>,
 }
 
-/// Which point of which cluster; the newest unless said otherwise.
+/// Resolves the backup selection flags. The default is the latest backup.
 fn selection(arguments: &RestoreArgs, context: &Context) -> Result<Sought> {
     let missing = || {
         CliError::usage("the cluster name is missing")
@@ -89,7 +89,7 @@ fn selection(arguments: &RestoreArgs, context: &Context) -> Result<Sought> {
     }
 }
 
-/// As of when the point was asked for.
+/// Returns the point in time by which the backup was selected, if any.
 pub(super) fn asked_at(opened: &OpenedPoint) -> Option<String> {
     match opened.store().offered_as() {
         Offered::At(time) => Some(when::rfc3339(time)),
@@ -97,7 +97,7 @@ pub(super) fn asked_at(opened: &OpenedPoint) -> Option<String> {
     }
 }
 
-/// Which point it is, and what of it is not proved.
+/// Describes the backup and its sources that are not complete.
 pub(super) fn describe_point(opened: &OpenedPoint, context: &Context) -> String {
     let (zone, now) = (context.now.time_zone(), context.log_now());
     let head = point_head(opened.info(), opened.is_safety_file(), zone, now);
@@ -110,12 +110,12 @@ pub(super) fn describe_point(opened: &OpenedPoint, context: &Context) -> String 
     head + &not_proved.collect::<String>()
 }
 
-/// The displayed status of a source that is not complete.
+/// Returns the displayed status of a source that is not complete.
 pub(super) fn status_word(proof: &ProofInfo) -> &str {
     if proof.state == "unproved" { "incomplete" } else { &proof.state }
 }
 
-/// Which point it is and of when.
+/// Formats the header line with the backup's ID and times.
 fn point_head(info: &PointInfo, safety_file: bool, zone: &TimeZone, now: LogTime) -> String {
     let what = if safety_file { "safety file from the restore of" } else { "backup" };
     let mut text = format!(
@@ -127,14 +127,15 @@ fn point_head(info: &PointInfo, safety_file: bool, zone: &TimeZone, now: LogTime
         when::local(info.taken_ms, zone),
         count(info.items, "item")
     );
-    // A safety file has the committed time of the point that was restored.
+    // A safety file has the commit time of the backup that was restored.
     if let Some(warning) = times_apart(info.taken_ms, info.committed_ms).filter(|_| !safety_file) {
         text.push_str(&format!("  warning: {warning}\n"));
     }
     text
 }
 
-/// What the signed manifest says is not proved, whatever the store says of it.
+/// Returns the sources that are not complete according to the signed manifest. The store's unsigned
+/// status is ignored.
 pub(crate) fn not_proved(opened: &OpenedPoint) -> Vec<ProofInfo> {
     let unproved = |proof: &Proof| {
         let (state, reason) = match &proof.state {

@@ -1,4 +1,5 @@
-//! Where a point is not proved to have all that is restored of it: the newest one before it that is, as the fleet says.
+//! Finds the latest earlier backup that the coordinators report as complete, for when a restored
+//! source is not complete.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -16,10 +17,10 @@ use crate::context::Context;
 use crate::error::Result;
 use crate::when;
 
-/// No restore waits longer for advice.
+/// Maximum time spent looking up a suggestion.
 const PATIENCE: Duration = Duration::from_secs(10);
 
-/// A point to restore in its place.
+/// A complete backup to suggest instead.
 #[derive(Debug, Clone, Serialize)]
 pub(super) struct Proved {
     point: String,
@@ -28,16 +29,16 @@ pub(super) struct Proved {
     committed_ms: LogTime,
 }
 
-/// What the fleet has before a point that is not proved.
+/// The result of searching for an earlier complete backup.
 pub(super) enum Before {
-    /// This one is.
+    /// The latest earlier complete backup.
     Proved(Proved),
-    /// None is.
+    /// No earlier backup is complete.
     Nothing,
 }
 
 impl Before {
-    /// `None` where these sources are proved in it, or the fleet does not say.
+    /// Runs the search. Returns `None` if `sources` are complete in `opened` or the lookup fails.
     pub(super) async fn of(
         opened: &OpenedPoint,
         sources: &BTreeSet<String>,
@@ -54,7 +55,7 @@ impl Before {
         }
     }
 
-    /// For people.
+    /// Returns the suggestion as text.
     pub(super) fn advice(&self, arguments: &RestoreArgs, context: &Context) -> String {
         let Self::Proved(Proved { point, committed_ms, .. }) = self else {
             return "no earlier backup is complete either".to_owned();
@@ -68,7 +69,7 @@ impl Before {
     }
 }
 
-/// Reads pages, newest first, until one has it.
+/// Pages through the backups, newest first, until it finds a complete one.
 async fn look(
     opened: &OpenedPoint,
     sources: &BTreeSet<String>,

@@ -1,4 +1,5 @@
-//! What the environment says of a Vault or a Consul, by the names that their own programs read.
+//! Reads Vault and Consul connection settings from the environment variables that their own CLIs
+//! use.
 
 use std::path::{Path, PathBuf};
 
@@ -7,12 +8,12 @@ use zeroize::Zeroizing;
 
 use crate::error::{CliError, Result};
 
-/// An empty one is none.
+/// Returns a variable's trimmed value. An empty variable counts as unset.
 pub(super) fn variable(name: &str) -> Option<String> {
     std::env::var(name).ok().map(|value| value.trim().to_owned()).filter(|value| !value.is_empty())
 }
 
-/// The names of one product's.
+/// The names of one product's environment variables.
 pub(super) struct Variables {
     pub(super) token: &'static str,
     pub(super) ca: &'static str,
@@ -22,7 +23,7 @@ pub(super) struct Variables {
 }
 
 impl Variables {
-    /// `ca`: what was typed.
+    /// Returns the TLS settings. `ca`, from the command line, overrides the environment.
     pub(super) fn tls(&self, ca: Option<&Path>) -> TlsFiles {
         let path = |name| variable(name).map(PathBuf::from);
         TlsFiles {
@@ -33,7 +34,7 @@ impl Variables {
         }
     }
 
-    /// `file`: what was typed.
+    /// Returns the token from `file`, if it was passed, or from the environment.
     pub(super) fn token(&self, file: Option<&Path>) -> Result<Option<Zeroizing<String>>> {
         match file {
             Some(file) => {

@@ -1,4 +1,4 @@
-//! The kinds of targets that this verb knows. A new one is a line here, beside its options.
+//! The registry of restore targets. To add a target, define its flags and list it here.
 
 use std::path::PathBuf;
 
@@ -14,19 +14,20 @@ use clap::parser::ValueSource;
 use super::{RestoreArgs, kubernetes, neuvector};
 use crate::error::Result;
 
-/// The options that name another target than a directory.
+/// The flags that select a target other than a directory.
 const OTHERS: [&str; 4] = ["to_kubernetes", "to_vault", "to_consul", "to_neuvector"];
 
-/// Options that only some targets can honour. The environment may have set them for other verbs: then they are passed
-/// over where they have no use.
+/// Flags that apply only to some targets, with those targets. Values from the environment may be
+/// meant for other commands, so they are ignored where they do not apply.
 const OWN: [(&[&str], &[&str]); 3] = [
     (&["kubeconfig", "context"], &["to_kubernetes", "to_vault", "to_neuvector"]),
     (&["into_cluster"], &["to_kubernetes", "to_neuvector"]),
     (&["map_namespace", "socket"], &["to_kubernetes"]),
 ];
 
-/// The targets that were named, in the order in which they are restored. Files come first: a machine's
-/// certificates and manifests have to be there before a cluster can run on them. A Vault may keep its data in Consul.
+/// Returns the selected targets in restore order. Files come first, because a cluster needs a
+/// machine's certificates and manifests to run. Consul precedes Vault, which may store its data
+/// there.
 pub(super) fn named(arguments: &RestoreArgs) -> Result<Vec<Box<dyn Target>>> {
     let all = [
         directory(arguments),
@@ -38,7 +39,7 @@ pub(super) fn named(arguments: &RestoreArgs) -> Result<Vec<Box<dyn Target>>> {
     Ok(all.into_iter().flatten().collect())
 }
 
-/// Writes out the short names that a target knows, where nothing else can be meant by them.
+/// Expands a target's short names in patterns, if they are unambiguous.
 pub(super) fn write_out(arguments: &mut RestoreArgs) {
     let RestoreArgs { to, kubernetes, vault, consul, .. } = &*arguments;
     let is_alone =
@@ -49,7 +50,7 @@ pub(super) fn write_out(arguments: &mut RestoreArgs) {
     }
 }
 
-/// Two options that were typed and contradict each other.
+/// Returns two flags on the command line that conflict, if any.
 pub(crate) fn contradiction(given: &ArgMatches) -> Option<(&'static str, &'static str)> {
     let is_typed = |option: &str| given.value_source(option) == Some(ValueSource::CommandLine);
     let target = ["to"].into_iter().chain(OTHERS).find(|target| is_typed(target));
@@ -61,8 +62,8 @@ pub(crate) fn contradiction(given: &ArgMatches) -> Option<(&'static str, &'stati
     pairs.find(|(one, other)| is_typed(one) && is_typed(other))
 }
 
-/// The options that bring an item back to where it came from; none for what goes into a directory. `is_other`: it
-/// is there in another state, and people want the old one in its place.
+/// Returns the flags that restore an item to its origin, or `None` for items that go into a
+/// directory. `is_other` means that a different version exists there and should be overwritten.
 pub(crate) fn home_of(item: &Item, is_other: bool) -> Option<&'static [&'static str]> {
     let options: &[&str] = match item {
         _ if kubernetes::is_object(item) => &["--to-kubernetes", "--on-conflict", "overwrite"],
@@ -74,8 +75,8 @@ pub(crate) fn home_of(item: &Item, is_other: bool) -> Option<&'static [&'static 
     Some(if is_other { options } else { &options[..1] })
 }
 
-/// What to do for an item that was asked for and that none of the named targets takes, where a snapshot has to do with
-/// that.
+/// Returns a remedy for a requested item that none of the selected targets accepts, if a snapshot
+/// is involved.
 pub(super) fn elsewhere(arguments: &RestoreArgs, item: &Item) -> Option<String> {
     let path = String::from_utf8_lossy(&item.key.path);
     let servers =
@@ -101,12 +102,12 @@ pub(super) fn elsewhere(arguments: &RestoreArgs, item: &Item) -> Option<String> 
     }
 }
 
-/// Whether a target is another one than points of this cluster are made of.
+/// Returns whether the target is a different cluster from the one that was backed up.
 pub(super) const fn is_elsewhere(arguments: &RestoreArgs) -> bool {
     arguments.kubernetes.into_cluster.is_some()
 }
 
-/// The socket of the agent that makes points of the targets, if it was named.
+/// Returns the socket of the agent that backs up the targets, if it was given.
 pub(super) const fn agent_socket(arguments: &RestoreArgs) -> Option<&PathBuf> {
     arguments.kubernetes.socket.as_ref()
 }

@@ -1,4 +1,4 @@
-//! The options of `strongroom restore` that are about Vault: into which one, by what token, and with which keys.
+//! The Vault flags of `strongroom restore`: address, token and keys.
 
 use std::path::PathBuf;
 
@@ -55,13 +55,13 @@ pub(super) struct VaultArgs {
 }
 
 impl VaultArgs {
-    /// The Vault, if one is restored into.
+    /// Returns the Vault target, if `--to-vault` was passed.
     pub(super) fn target(&self, connection: Connection) -> Result<Option<Box<dyn Target>>> {
         if !self.to_vault {
             return Ok(None);
         }
         let mut addresses = self.vault_address.clone();
-        // What is typed wins over the environment.
+        // Flags take precedence over the environment.
         if addresses.is_empty() && self.app_binding.is_none() {
             addresses.extend(variable("VAULT_ADDR"));
         }

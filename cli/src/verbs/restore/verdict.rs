@@ -1,4 +1,4 @@
-//! Whether a restore that came to its end is a success, and what to do if not.
+//! Decides whether a finished restore succeeded, and builds the error if it did not.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +13,7 @@ use crate::error::{CliError, Result};
 use crate::output::count;
 use crate::views::restore::Told;
 
-/// Why nothing came back at one of the targets, where all that was asked for was left out there.
+/// Returns an error if a target skipped every requested item.
 pub(super) fn nothing(
     opened: &OpenedPoint,
     plan: &Plan<'_>,
@@ -36,7 +36,7 @@ pub(super) fn nothing(
     )))
 }
 
-/// One of the chosen items of a part, where it leaves out all of them.
+/// Returns an example item if a part of the plan skips all of its selected items.
 fn all_left_out(part: &dyn Part) -> Option<(Planned<'_>, LeftOut)> {
     let mut asked = part.planned().filter(|planned| !planned.is_companion);
     let first = asked.next()?;
@@ -44,7 +44,7 @@ fn all_left_out(part: &dyn Part) -> Option<(Planned<'_>, LeftOut)> {
     asked.all(|planned| planned.left_out.is_some()).then_some((first, left_out))
 }
 
-/// Refuses to call a restore a success in which something is not as it should be.
+/// Fails if any report has items that failed, differ or could not be compared.
 pub(super) fn check(told: &[Told]) -> Result<()> {
     let mut reports = told.iter().filter_map(|told| told.report.as_ref());
     match reports.find_map(|report| Some((report, report.problem()?))) {
@@ -75,8 +75,8 @@ fn problem(report: &Report, code: Code) -> CliError {
     CliError::new(code, format!("{words}, for example {example}")).with_remedy(remedy)
 }
 
-/// Who restored all that a point has of some sources, and not a part that they chose, has less than those
-/// sources had, where the point is not proved to have everything. `advice`: which point is.
+/// Fails if a fully restored source is not complete in the backup, because data may then be
+/// missing. `advice` names a complete backup.
 pub(super) fn require_proved(
     opened: &OpenedPoint,
     restored: &BTreeSet<String>,
@@ -86,7 +86,7 @@ pub(super) fn require_proved(
     let Some(proof) = not_proved.find(|proof| restored.contains(&proof.source)) else {
         return Ok(());
     };
-    // It holds what was overwritten, and says so itself.
+    // A safety file holds only overwritten data, and is already labeled as such.
     if opened.is_safety_file() {
         return Ok(());
     }

@@ -17,7 +17,7 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::{Screen, count};
 
-/// The longest wait for the next part of the catalog.
+/// Idle timeout for the catalog stream.
 const READ_TIMEOUT: Duration = Duration::from_secs(60);
 const HEADERS_PER_CALL: usize = 32;
 
@@ -62,7 +62,7 @@ impl CatalogView {
         }
     }
 
-    /// A line for the summary of the restore.
+    /// Returns a line for the restore summary.
     pub(super) fn describe(&self) -> String {
         match self.backups {
             0 => String::new(),
@@ -130,7 +130,7 @@ pub(super) async fn merge(
     Ok((view, state))
 }
 
-/// All records, by name.
+/// Reads all catalog records with their names.
 async fn read_records(client: &Client) -> std::result::Result<Vec<(String, Vec<u8>)>, ApiError> {
     let opening = client.call("reading the bucket's catalog", |channel| async move {
         let opened = RestoreClient::new(channel).read_catalog(v1::ReadCatalogRequest {}).await;
@@ -152,7 +152,7 @@ async fn read_records(client: &Client) -> std::result::Result<Vec<(String, Vec<u
     Ok(records.into_iter().collect())
 }
 
-/// The signed headers of those objects that exist.
+/// Reads the signed headers of the objects that exist.
 async fn read_headers(
     client: &Client,
     objects: &[(BundleId, LogIndex)],

@@ -1,4 +1,4 @@
-//! A damaged snapshot: what of it can be restored, and which points are not whole.
+//! Handles damaged snapshots: salvages the intact parts and reports the affected backups.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -15,22 +15,23 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::output::count;
 
-/// Points named in a sentence; of more it says how many there are.
+/// Maximum number of backups named in a message. The rest are counted.
 const NAMED_MAX: usize = 20;
 
-/// What of a damaged snapshot did not come back.
+/// The data that could not be restored from a damaged snapshot.
 #[derive(Debug, Serialize)]
 pub(super) struct DamageView {
-    /// Bundles that were in the file and are lost.
+    /// Number of bundles lost from the file.
     lost_bundles: u64,
-    /// Points that need one of them, `CLUSTER@NUMBER`.
+    /// IDs of the backups that need a lost bundle.
     lost_points: Vec<String>,
-    /// Whether the file proves that its state is as the coordinators saved it.
+    /// Whether the state is verified to be as the coordinators saved it.
     state_is_proved: bool,
 }
 
 impl DamageView {
-    /// Of a good snapshot there is none. `is_lost` says which of the lost bundles are not anywhere else.
+    /// Returns `None` for an intact snapshot. `is_lost` selects the lost bundles that have no other
+    /// copy.
     pub(super) fn new(found: &Usable, is_lost: impl Fn(&BundleId) -> bool) -> Option<Self> {
         let damage = found.damage.as_ref()?;
         let lost: BTreeSet<BundleId> =
@@ -42,12 +43,12 @@ impl DamageView {
         })
     }
 
-    /// Whether everything came back, and is known to be right.
+    /// Returns whether nothing was lost and the state is verified.
     pub(super) fn is_none(&self) -> bool {
         self.lost_bundles == 0 && self.state_is_proved
     }
 
-    /// One sentence for people.
+    /// Summarizes the damage in one sentence.
     pub(super) fn describe(&self, points: u64) -> String {
         let lost = self.lost_points.len() as u64;
         let points = count(points, "backup");
@@ -66,7 +67,7 @@ impl DamageView {
         text
     }
 
-    /// What a verb ends with that has done what it could.
+    /// Converts the damage into the `PARTIAL` error that ends the command.
     pub(super) fn into_error(self, points: u64) -> CliError {
         CliError::new(Code::Partial, format!("the snapshot was damaged: {}", self.describe(points)))
             .with_remedy(
@@ -82,7 +83,8 @@ fn named(points: &[String]) -> String {
     if more == 0 { named } else { format!("{named} and {more} more") }
 }
 
-/// Reads a snapshot whole. Of a damaged one the error says what could be restored, and how.
+/// Reads and verifies an entire snapshot. If it is damaged, the error explains what can be restored
+/// and how.
 pub(super) fn inspect(path: &Path) -> Result<Inspection> {
     read(path).map_err(|error| refuse(&error, path).0)
 }
@@ -92,7 +94,7 @@ fn read(path: &Path) -> std::result::Result<Inspection, SnapshotFileError> {
     snapshot_file::inspect(BufReader::with_capacity(1 << 20, file))
 }
 
-/// The refusal, and what is whole of the file.
+/// Returns the error to report, and the salvageable part of the file if there is one.
 fn refuse(error: &SnapshotFileError, path: &Path) -> (CliError, Option<Usable>) {
     let refused = file_error(error, path);
     if !error.is_damage() {
@@ -116,7 +118,8 @@ fn refuse(error: &SnapshotFileError, path: &Path) -> (CliError, Option<Usable>) 
     (refused, Some(usable))
 }
 
-/// A snapshot to restore from. Of a damaged one only what is whole, and only where a person said so.
+/// Opens a snapshot for a restore. A damaged file is accepted only with `partial`, and yields its
+/// intact part.
 pub(in crate::verbs) async fn open(
     path: &Path,
     partial: bool,

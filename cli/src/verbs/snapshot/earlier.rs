@@ -1,4 +1,4 @@
-//! Whether a fleet was restored from a snapshot before: its audit log says of which state.
+//! Uses the audit log to detect whether a fleet has already been restored from a snapshot.
 
 use coordinator::snapshot_file::Usable;
 use proto::fleet_client::FleetClient;
@@ -8,10 +8,10 @@ use super::super::audit::pages;
 use crate::error::Result;
 use crate::views::EntryView;
 
-/// Acts looked at: between two that were accepted there may be some that were refused.
+/// Number of audit events to search, since rejected ones may come between accepted ones.
 const ACTS_MAX: u64 = 100;
 
-/// Whether the last restore that came to its end was of this snapshot.
+/// Returns whether the last completed restore used this snapshot.
 pub(super) async fn has_restored(client: &FleetClient, found: &Usable) -> Result<bool> {
     let Some(finished) = newest(client, "finish-restore", 0).await? else { return Ok(false) };
     // The catalog changes the restored state, but not the end of the snapshot's audit log.
@@ -24,7 +24,8 @@ pub(super) async fn has_restored(client: &FleetClient, found: &Usable) -> Result
     Ok(begun.is_some_and(|begun| begun.subject.text == state))
 }
 
-/// The newest act of this kind that was accepted, before the entry of this number; 0: of all.
+/// Returns the latest accepted `act` event before entry number `before`, or overall if `before`
+/// is 0.
 async fn newest(client: &FleetClient, act: &str, before: u64) -> Result<Option<EntryView>> {
     let request =
         v1::ListActsRequest { act: act.to_owned(), before, ..v1::ListActsRequest::default() };

@@ -1,5 +1,5 @@
-//! `strongroom snapshot fetch`: a scheduled snapshot out of its directory or bucket, when no
-//! coordinator is left to ask.
+//! `strongroom snapshot fetch`: downloads a scheduled snapshot from its directory or bucket,
+//! without needing a coordinator.
 
 use std::fs::OpenOptions;
 use std::io;
@@ -50,11 +50,11 @@ pub(super) async fn run(arguments: &FetchArgs, context: &Context) -> Result<()> 
         Err(_) if !(is_damaged && arguments.partial) => Ok(()),
         _ => publish(&partial, out).map_err(|error| CliError::io("create", out, &error)),
     };
-    // Nothing half-done stays under any name; the first error is the one to tell.
+    // Remove the partial file, and report the original error.
     let _ = std::fs::remove_file(&partial);
     published?;
     let (name, (found, bytes)) = match found {
-        // Under the name that it has now.
+        // Inspect again, so that the error shows the final file name.
         Err(_) if is_damaged && arguments.partial => return inspect(out, context).await.map(drop),
         Err(error) if is_damaged => {
             return Err(error.and_remedy(

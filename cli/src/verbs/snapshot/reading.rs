@@ -1,4 +1,4 @@
-//! A snapshot read for a restore: what the fleet has not yet, one thing after the other.
+//! Streams the entries of a snapshot file that the fleet does not have yet, for a restore.
 
 use std::collections::BTreeSet;
 use std::io::{BufReader, Read};
@@ -14,29 +14,29 @@ use tokio::sync::mpsc;
 use super::file_error;
 use crate::error::{CliError, Result};
 
-/// Bytes of one message.
+/// Size of one message, in bytes.
 const PIECE_BYTES: usize = 1 << 20;
-/// Messages between the file and the network.
+/// Number of messages buffered between the file and the network.
 pub(super) const PIECES_MAX: usize = 4;
 
-/// One thing on its way from a file to the fleet.
+/// A snapshot entry that is being streamed to the fleet.
 pub(super) struct Item {
     pub(super) entry: Entry,
     pub(super) bytes: u64,
     pub(super) pieces: mpsc::Receiver<Bytes>,
 }
 
-/// What is there already.
+/// The entries that have already been uploaded.
 #[derive(Default)]
 pub(super) struct Done {
     pub(super) state: bool,
     pub(super) bundles: BTreeSet<BundleId>,
-    /// How many of them the fleet lacked.
+    /// Number of those bundles that the fleet was missing.
     pub(super) taken: u64,
 }
 
 enum ReadError {
-    /// Nobody takes what is read any more: the reason is at the other end.
+    /// The receiver was dropped. The consumer reports the cause.
     Stopped,
     File(SnapshotFileError),
 }
@@ -47,7 +47,8 @@ impl From<SnapshotFileError> for ReadError {
     }
 }
 
-/// Twice through the file: the state stands before the bundles, and is sent after them.
+/// Streams the remaining entries in two passes, because the state precedes the bundles in the file
+/// but is sent after them.
 pub(super) fn read_snapshot(
     path: &Path,
     whole: Option<&BTreeSet<BundleId>>,
@@ -83,8 +84,8 @@ pub(super) fn read_snapshot(
             if entry == Entry::State {
                 std::io::copy(&mut content.take(received), &mut std::io::sink()).map_err(io)?;
             }
-            // A coordinator that has it already answers before it has read it: the next is due. Where it
-            // refused, nobody takes the next.
+            // A coordinator that already has the entry responds without reading it, so continue
+            // with the next. After a rejection, sending the next entry fails.
             pump(content, &pieces).map_err(io)
         };
         let read = match whole {
@@ -100,7 +101,7 @@ pub(super) fn read_snapshot(
     Ok(())
 }
 
-/// From a file into a stream, as long as somebody takes it.
+/// Copies `content` into the channel until EOF or until the receiver is dropped.
 pub(super) fn pump(content: &mut dyn Read, pieces: &mpsc::Sender<Bytes>) -> std::io::Result<()> {
     loop {
         let mut piece = Vec::with_capacity(PIECE_BYTES);

@@ -1,5 +1,5 @@
-//! `strongroom snapshot restore`: a good snapshot's bundles and state into an empty fleet. The file is
-//! checked whole before the fleet is asked for anything; what breaks on the way is gone on with.
+//! `strongroom snapshot restore`: uploads a snapshot's bundles and state into an empty fleet. The
+//! whole file is verified before the fleet is contacted, and interrupted uploads are resumed.
 
 use std::collections::BTreeSet;
 use std::fs::File;
@@ -34,13 +34,14 @@ use crate::operator;
 use crate::output::count;
 use crate::recovery::Recovery;
 
-/// One bundle, or the state, in at most this time; a larger one gets more.
+/// Base timeout for sending one bundle or the state. It grows with the size.
 const SEND_DEADLINE: Duration = Duration::from_secs(120);
-/// The slowest way that is waited for, in bytes per second.
+/// Minimum transfer rate that the timeout allows for, in bytes per second.
 const SEND_RATE_MIN: u64 = 256 << 10;
-/// A coordinator takes a sender whose host is gone for one that still writes, for a minute.
+/// Retry delay after `BUSY`. A coordinator needs a minute to notice that a sender's host is gone.
 const BUSY_PAUSE: Duration = Duration::from_secs(10);
-/// Coordinators say by themselves what they hold, moments after the state has taken effect.
+/// Time to wait without progress for the coordinators to report their bundles, which they do
+/// shortly after the state takes effect.
 const SETTLE_DEADLINE: Duration = Duration::from_secs(60);
 const SETTLE_PAUSE: Duration = Duration::from_millis(250);
 
@@ -84,17 +85,17 @@ struct RestoredView {
     points: u64,
     bundles: u64,
     bundles_sent: u64,
-    /// Bundles that no coordinator has: points that need one cannot be restored.
+    /// Number of bundles that no coordinator has. Backups that need one cannot be restored.
     bundles_absent: u64,
-    /// Bundles that should be in the bucket, and were not fetched from there.
+    /// Number of bundles that are expected in the bucket and have not been fetched.
     bundles_in_bucket: u64,
-    /// How often something broke on the way and was gone on with.
+    /// Number of times that the upload was interrupted and resumed.
     retries: u32,
-    /// Whether an earlier run had restored it to the end, and this one has at most brought bundles.
+    /// Whether an earlier run had completed the restore, so that this one at most uploaded bundles.
     restored_before: bool,
     /// Backups made after the snapshot, recovered from the bucket.
     catalog: CatalogView,
-    /// Of a damaged snapshot: what did not come back.
+    /// The data that could not be restored, if the snapshot was damaged.
     #[serde(skip_serializing_if = "Option::is_none")]
     damage: Option<DamageView>,
 }
@@ -164,13 +165,13 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
     taker::require_lasting(&operator.tls.load()?, &found)?;
     let mut fleet = taker::require(&client, &found, context).await?;
     let (mut catalog, mut merged) = (CatalogView::default(), None);
-    // A fleet with clusters takes no state, only missing bundles.
+    // A fleet with clusters accepts only missing bundles, and no state.
     if !arguments.skip_catalog && fleet.cluster_count.unwrap_or(0) == 0 {
         let has_other_bundles = !arguments.bundles_from.is_empty();
         (catalog, merged) = catalog::merge(&client, &mut found, has_other_bundles, context).await?;
     }
     if merged.is_some() {
-        // The records may be of a higher feature level than the snapshot.
+        // The records may need a higher feature level than the snapshot.
         fleet = taker::require(&client, &found, context).await?;
     }
     let stock = stock(&arguments.bundles_from, &found, context).await?;
@@ -179,7 +180,7 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
     let begin = begin_request(arguments, &found);
     let begun = match ask_begin(&client, &begin).await {
         Ok(begun) => Some(begun),
-        // Of a run that was interrupted when all was done.
+        // An earlier run may have been interrupted after it completed the restore.
         Err(error) if error.code() == Code::Conflict => {
             let lacks = fleet.absent_bundles > 0;
             if !lacks && !earlier::has_restored(&client, &found).await? {
@@ -214,8 +215,8 @@ pub(super) async fn run(arguments: &RestoreArgs, context: &Context) -> Result<()
     }
 }
 
-/// Whoever restores must be able to open what comes back, and the certificate authority that is in it:
-/// a root whose key does not open any more is noticed before the fleet is asked for anything.
+/// Checks that the recovery key matches the snapshot and decrypts its root CA key, before any
+/// request is sent to the fleet.
 fn check_key(found: &Usable, recovery: &Recovery) -> Result<()> {
     let fleet = found.state.fleet().ok_or_else(|| {
         CliError::new(Code::Damaged, "the snapshot contains no fleet; use another snapshot")
@@ -237,7 +238,7 @@ fn check_key(found: &Usable, recovery: &Recovery) -> Result<()> {
 
 fn begin_request(arguments: &RestoreArgs, found: &Usable) -> v1::BeginRestoreRequest {
     let meta = &found.meta;
-    // The leader took part in any case.
+    // The leader is always one of the snapshot's nodes.
     let nodes = meta.nodes.iter().copied().chain([meta.leader]);
     v1::BeginRestoreRequest {
         write_id: None,
@@ -250,7 +251,7 @@ fn begin_request(arguments: &RestoreArgs, found: &Usable) -> v1::BeginRestoreReq
     }
 }
 
-/// What the coordinators have of a restored state.
+/// The availability of bundles after the state has been restored.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct Settled {
     generation: u32,
@@ -260,7 +261,7 @@ struct Settled {
 
 impl Settled {
     fn of(status: &v1::GetStatusResponse) -> Self {
-        // What is nowhere is missing everywhere.
+        // A bundle that no coordinator has counts as missing on every node.
         let missing = status.nodes.iter().map(|node| node.missing_bundles).min().unwrap_or(0);
         Self {
             generation: status.generation,
@@ -275,14 +276,14 @@ struct Restoring<'a> {
     client: Arc<Client>,
     file: PathBuf,
     found: Usable,
-    /// The state, where not the one in the file is sent.
+    /// The state to send, if it differs from the one in the file.
     renumbered: Option<Bytes>,
     catalog: CatalogView,
     stock: Vec<(BundleId, PathBuf, u64)>,
     begin: v1::BeginRestoreRequest,
     begun: v1::BeginRestoreResponse,
     done: Arc<Mutex<Done>>,
-    /// Files of the stock that turned out not to be what their names say.
+    /// Bundles from `--bundles-from` whose content does not match their ID.
     bad: Mutex<BTreeSet<PathBuf>>,
     bar: ProgressBar,
 }
@@ -292,7 +293,7 @@ impl Restoring<'_> {
         self.done.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    /// How far it has come: bundles that were taken, and bytes of the state.
+    /// Returns the number of bundles and the bytes of state that have been uploaded.
     fn progress(&self) -> (usize, u64) {
         (self.done().bundles.len(), self.begun.received)
     }
@@ -315,7 +316,7 @@ impl Restoring<'_> {
         Ok(self.view(Settled { generation: finished.generation, ..settled }, retries))
     }
 
-    /// Sends everything, however often something breaks; how often that was.
+    /// Uploads everything, resuming after retryable errors. Returns the number of retries.
     async fn send_to_the_end(&mut self) -> Result<u32> {
         let (mut retries, mut fruitless) = (0, 0);
         loop {
@@ -340,7 +341,7 @@ impl Restoring<'_> {
             self.client.turn();
             let is_busy = error.code() == Code::Busy;
             tokio::time::sleep(if is_busy { BUSY_PAUSE } else { TRY_PAUSE }).await;
-            // How much of the state is there is the fleet's to say.
+            // Ask the fleet how much of the state it has received.
             if !self.begun.restore_id.is_empty() {
                 self.begun = ask_begin(&self.client, &self.begin).await?;
             }
@@ -350,8 +351,8 @@ impl Restoring<'_> {
         Ok(retries)
     }
 
-    /// An earlier run has restored the state to the end. Bundles that the fleet lacks since are brought now, as
-    /// from a better copy of the snapshot, or an old disk that was found.
+    /// Uploads the bundles that are still missing after an earlier run completed the restore, for
+    /// example from a better copy of the snapshot or an old disk.
     async fn bring_missing(mut self, lacks: u64) -> Result<RestoredView> {
         self.done().state = true;
         let retries = if lacks > 0 { self.send_to_the_end().await? } else { 0 };
@@ -364,7 +365,7 @@ impl Restoring<'_> {
     fn view(&self, settled: Settled, retries: u32) -> RestoredView {
         let (found, done) = (&self.found, self.done());
         let Settled { generation, absent, in_bucket } = settled;
-        // Other copies may have had what the file has not.
+        // Other sources may have supplied bundles that the file has lost.
         let is_lost = |id: &BundleId| absent > 0 && !done.bundles.contains(id);
         let damage = DamageView::new(found, is_lost);
         RestoredView {
@@ -385,8 +386,8 @@ impl Restoring<'_> {
         }
     }
 
-    /// Waits until the coordinators have said what they hold, and have fetched what is in the bucket: as long
-    /// as that goes on.
+    /// Waits until the coordinators have reported their bundles and fetched those in the bucket, as
+    /// long as they make progress.
     async fn settle(&self, expected: u64) -> Result<Settled> {
         let clock = &self.context.env.clock;
         let (mut last, mut since) = (None, clock.elapsed_millis());
@@ -405,8 +406,8 @@ impl Restoring<'_> {
         }
     }
 
-    /// Bundles first, as they come, then the state: before it has taken effect nobody can see a point
-    /// whose bytes are still on their way.
+    /// Sends the file's bundles, then the state, then the `--bundles-from` files. No backup is
+    /// visible until the state takes effect, so none is seen while its data is in transit.
     async fn send_all(&self) -> Result<()> {
         let (items, receiver) = mpsc::channel(1);
         let (path, done) = (self.file.clone(), self.done.clone());
@@ -418,7 +419,7 @@ impl Restoring<'_> {
         });
         let (sent, read) = futures::join!(self.send_items(receiver), reading);
         let read = read.map_err(|error| CliError::new(Code::Internal, error.to_string()))?;
-        // What broke the stream is told before what came of it.
+        // Report a read error first, because it is the cause of a failed upload.
         read?;
         sent?;
         let bad = self.bad.lock().unwrap_or_else(PoisonError::into_inner).clone();
@@ -446,7 +447,7 @@ impl Restoring<'_> {
             CliError::new(Code::LocalIo, format!("cannot read {shown}: {error}"))
         })?;
         match sent {
-            // One copy among others: the next directory may have a better one.
+            // Skip a damaged file instead of failing the restore.
             Err(error) if [Code::DigestMismatch, Code::Damaged].contains(&error.code()) => {
                 self.context.screen.warn(&format!("skipping damaged bundle {shown}: {error}"));
                 self.bad.lock().unwrap_or_else(PoisonError::into_inner).insert(path.to_owned());

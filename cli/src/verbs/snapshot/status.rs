@@ -1,5 +1,5 @@
-//! `strongroom snapshot status`: when the schedule last saved a good snapshot, and what stands in the
-//! way of the next.
+//! `strongroom snapshot status`: shows the last successful scheduled snapshot and any problems with
+//! the schedule.
 
 use agent::shown::plain;
 use proto::v1;
@@ -12,11 +12,11 @@ use crate::listing;
 use crate::output::{count, is_wide};
 use crate::{operator, when};
 
-/// Findings that are about snapshots.
+/// The finding kinds that concern snapshots.
 const ABOUT: [&str; 5] =
     ["snapshot-unscheduled", "snapshot-failed", "snapshot-stale", "snapshot-damaged", "restored"];
 
-/// A snapshot that the schedule made, or tried to.
+/// A scheduled snapshot or a failed attempt.
 #[derive(Debug, Serialize)]
 struct ScheduledView {
     due: String,
@@ -57,14 +57,14 @@ impl From<&v1::ScheduledSnapshot> for ScheduledView {
 
 #[derive(Debug, Serialize)]
 struct SnapshotsView {
-    /// How often the fleet was restored from one.
+    /// Number of times that the fleet was restored from a snapshot.
     generation: u32,
-    /// Whether one is being restored.
+    /// Whether a snapshot restore is in progress.
     restoring: bool,
-    /// Log entries since the last good one.
+    /// Number of log entries since the last successful snapshot.
     entries_since: Option<u64>,
     last_good: Option<ScheduledView>,
-    /// The last one, where it is not that.
+    /// The latest attempt, if it is not the last successful snapshot.
     last: Option<ScheduledView>,
     findings: Vec<FindingLine>,
 }

@@ -1,4 +1,5 @@
-//! Bundles that lie beside a snapshot, such as those of an old data directory.
+//! Finds bundle files outside the snapshot (`--bundles-from`), such as those in an old data
+//! directory.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -9,7 +10,8 @@ use proto_types::{BundleId, Code};
 use crate::context::Context;
 use crate::error::{CliError, Result};
 
-/// Files of bundles beside the snapshot, by id; their content is checked by whoever takes it.
+/// Returns the path and expected size of each needed bundle in `directories`, by ID. The receiving
+/// coordinator verifies the content.
 pub(super) async fn stock(
     directories: &[PathBuf],
     found: &Usable,

@@ -1,5 +1,5 @@
-//! Whether a fleet can take a snapshot, asked before anything is sent: what it finds out at the end would
-//! come after hours.
+//! Preflight checks that a fleet can accept a snapshot. They run before the upload, which can take
+//! hours.
 
 use std::time::Duration;
 
@@ -14,12 +14,12 @@ use crate::context::Context;
 use crate::error::{CliError, Result};
 use crate::listing;
 
-/// A fleet that was founded this moment reaches its level within seconds.
+/// A newly initialized fleet reaches its feature level within seconds.
 const LEVEL_DEADLINE: Duration = Duration::from_secs(30);
 const LEVEL_PAUSE: Duration = Duration::from_millis(250);
 
-/// Refuses an admin whose certificate would count for nothing once the fleet is restored: what the snapshot
-/// says of his name counts from then on.
+/// Rejects an admin whose certificate would be invalid after the restore, when the snapshot's
+/// records for that name take effect.
 pub(super) fn require_lasting(admin: &TlsMaterial, found: &Usable) -> Result<()> {
     let Party::Operator { name, .. } = &admin.identity().party else { return Ok(()) };
     if found.lets_in(name, admin.facts().generation) {
@@ -39,7 +39,8 @@ pub(super) fn require_lasting(admin: &TlsMaterial, found: &Usable) -> Result<()>
     ))
 }
 
-/// Waits until the fleet works with all that is in the state; answers how it is.
+/// Checks the fleet's recovery key and waits until it reaches the snapshot's feature level. Returns
+/// its status.
 pub(super) async fn require(
     client: &Client,
     found: &Usable,

@@ -1,5 +1,5 @@
-//! Who of the coordinators answers, each asked alone: a fleet without a majority is told from one between two
-//! leaders, for which it is worth waiting.
+//! Probes each coordinator individually to distinguish a loss of quorum from a leader election,
+//! which is worth waiting for.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,12 +13,12 @@ use proto_types::count;
 use crate::error::CliError;
 use crate::listing;
 
-/// Before each question. Most answers of the whole fleet have come before the first.
+/// Delay before each probe. A healthy fleet usually responds before the first one.
 const PAUSE: Duration = Duration::from_millis(200);
-/// A coordinator gives its peers 800 ms before it calls them unreachable.
+/// Total probe time. A coordinator waits 800 ms before it reports a peer as unreachable.
 const LASTS: Duration = Duration::from_millis(1500);
 
-/// What one coordinator knows by itself.
+/// The status as a single coordinator reports it.
 pub(super) struct Alone {
     pub(super) address: Arc<str>,
     pub(super) client: FleetClient,
@@ -26,24 +26,26 @@ pub(super) struct Alone {
 }
 
 pub(super) enum Verdict {
-    /// This one reaches a majority, or has a refusal to tell.
+    /// This coordinator reaches a quorum, or has a non-retryable error to report.
     Ask { address: Arc<str> },
-    /// Nobody has answered, and some may yet.
+    /// No coordinator has responded, but some still may.
     Slow { who: String },
-    /// `alone` is the one that reaches most others, if any answers.
+    /// There is no quorum. `alone` is the responding coordinator that reaches the most voters, if
+    /// any.
     NoMajority { who: String, alone: Option<Box<Alone>> },
 }
 
 enum Heard {
-    /// Its host took no connection, and why.
+    /// The connection failed, with the reason.
     Away(String),
-    /// Its host took one, and no answer came.
+    /// The connection succeeded, but there was no response.
     Slow,
     Refused(CliError),
     Answered(Box<v1::GetStatusResponse>),
 }
 
-/// Voters that the one who answers reaches, itself included, and how many there are.
+/// Returns the number of voters that the responding coordinator reaches, including itself, and the
+/// total number of voters.
 fn reached(status: &v1::GetStatusResponse) -> (usize, usize) {
     let voters = status.nodes.iter().filter(|node| node.voter);
     (voters.clone().filter(|node| node.reachable).count(), voters.count())
@@ -71,14 +73,14 @@ impl Heard {
     }
 }
 
-/// Asks again and again, for one that starts this moment; gives what was heard last.
+/// Probes a coordinator repeatedly, in case it is just starting, and returns the last result.
 async fn ask(address: &str, client: &FleetClient) -> Heard {
     let mut heard = Heard::Away("connection timed out".to_owned());
     let asking = async {
         while !heard.is_worth_asking() {
             tokio::time::sleep(PAUSE).await;
             if !matches!(heard, Heard::Answered(_)) {
-                // The kernel takes a connection however busy the program is.
+                // The kernel accepts a connection even if the process is busy.
                 heard = match client.env().net.connect(address).await {
                     Ok(_) => Heard::Slow,
                     Err(error) if error.kind() == std::io::ErrorKind::ConnectionRefused => {
@@ -93,7 +95,7 @@ async fn ask(address: &str, client: &FleetClient) -> Heard {
             }
         }
     };
-    // What was heard by then is the answer.
+    // On a timeout, return the last result.
     let _ = tokio::time::timeout(LASTS, asking).await;
     heard
 }

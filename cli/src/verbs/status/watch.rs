@@ -13,7 +13,8 @@ use crate::selector::Selector;
 use crate::{operator, signals, when};
 
 const INTERVAL: Duration = Duration::from_secs(2);
-/// How often the user's certificate is renewed if due, and loaded again. A watch can outlive it.
+/// Interval for renewing the user's certificate if it is due and reloading it, since a watch can
+/// outlive the certificate.
 const RECONNECT_INTERVAL: Duration = Duration::from_secs(600);
 /// Moves the cursor to the top left, and clears the screen from there.
 const CLEAR_SCREEN: &[u8] = b"\x1b[H\x1b[J";
@@ -50,7 +51,7 @@ async fn poll(arguments: &StatusArgs, selector: &Selector, context: &Context) ->
             _ => json!("unavailable"),
         };
         if redraws {
-            // If this fails, so does the next write, which reports it.
+            // If this write fails, the next one also fails and reports the error.
             let _ = std::io::stdout().write_all(CLEAR_SCREEN);
         } else if facts != printed && !printed.is_null() && !context.screen.is_json() {
             context.screen.line("")?;

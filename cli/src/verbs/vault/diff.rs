@@ -1,4 +1,4 @@
-//! `strongroom vault diff`.
+//! `strongroom vault diff`: compares the mounts and secrets of two Vault snapshots.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -33,7 +33,7 @@ pub struct DiffArgs {
 
 #[derive(Serialize)]
 struct DiffView {
-    /// Whether other unseal keys open the newer one.
+    /// Whether the newer snapshot requires different unseal keys.
     rekeyed: bool,
     mounts: Vec<Change>,
     secrets: Vec<Change>,
@@ -44,9 +44,9 @@ struct Change {
     path: String,
     /// `added`, `removed` or `changed`.
     change: &'static str,
-    /// What differs beside the fields.
+    /// Differences other than field changes.
     what: Vec<String>,
-    /// Of the newest version of each.
+    /// Field changes between the latest versions in the two snapshots.
     fields: Vec<FieldChange>,
 }
 
@@ -102,7 +102,8 @@ fn of_secret(path: &str, was: Option<&Secret>, is: Option<&Secret>, with_values:
             Some(changes(was, is)).filter(|what| !what.is_empty() || !fields.is_empty())
         }
         (one, other) => {
-            // That all of its fields came or went says nothing.
+            // All fields of an added or removed secret differ, so list them only when values are
+            // shown.
             fields.retain(|_| with_values);
             let versions = one.or(other).map(Secret::versions_text).filter(|text| !text.is_empty());
             Some(versions.map(|versions| format!("versions {versions}")).into_iter().collect())
@@ -112,7 +113,7 @@ fn of_secret(path: &str, was: Option<&Secret>, is: Option<&Secret>, with_values:
     Change { path: path.to_owned(), change: word(was.is_some(), is.is_some()), what, fields }
 }
 
-/// Of other engines than kv one sees only that they hold something else.
+/// Compares mounts. For engines other than KV, only the fact that their data changed is visible.
 fn of_mounts(catalogs: [&Catalog; 2]) -> impl Iterator<Item = Change> {
     let mut both: BTreeMap<&str, [Option<&Mount>; 2]> = BTreeMap::new();
     for (side, catalog) in catalogs.into_iter().enumerate() {

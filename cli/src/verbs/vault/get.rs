@@ -1,4 +1,4 @@
-//! `strongroom vault get`.
+//! `strongroom vault get`: prints a KV secret from a Vault snapshot.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -34,7 +34,7 @@ pub struct GetArgs {
     keys: KeyArgs,
 }
 
-/// A text without its quotes, all else as JSON.
+/// Formats a string without its quotes, and any other value as JSON.
 pub(super) fn text(value: &RawValue) -> String {
     serde_json::from_str(value.get()).unwrap_or_else(|_| value.get().to_owned())
 }

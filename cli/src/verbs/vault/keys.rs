@@ -1,4 +1,4 @@
-//! From a file to the Vault in it, opened by unseal keys out of files or from the terminal.
+//! Decrypts Vault snapshots with unseal keys that are read from files or entered at a prompt.
 
 use std::io::{ErrorKind, IsTerminal};
 use std::path::{Path, PathBuf};
@@ -30,7 +30,7 @@ pub(super) struct KeyArgs {
     consul_path: Option<String>,
 }
 
-/// The keys in all of these files.
+/// Reads the unseal keys from all `files`.
 pub(crate) fn read_all(files: &[PathBuf]) -> Result<Keys> {
     let mut keys = Keys::default();
     for file in files {
@@ -42,7 +42,7 @@ pub(crate) fn read_all(files: &[PathBuf]) -> Result<Keys> {
     Ok(keys)
 }
 
-/// Why the Vault in a file does not open.
+/// Returns a function that converts a failure to decrypt the snapshot at `path` into a CLI error.
 pub(super) fn shut(path: &Path) -> impl Fn(OpenError) -> CliError {
     move |error| {
         CliError::new(error.code(), format!("{}: {error}", shown::path(path)))
@@ -51,7 +51,7 @@ pub(super) fn shut(path: &Path) -> impl Fn(OpenError) -> CliError {
 }
 
 impl KeyArgs {
-    /// The Vault in a file, as far as one sees it without keys.
+    /// Reads the Vault snapshot metadata that is available without keys.
     pub(super) fn outline(&self, path: &Path) -> Result<Outline> {
         let snapshot = archive::open(path)?;
         let folders = snapshot.vault_folders();
@@ -72,7 +72,7 @@ impl KeyArgs {
         }
     }
 
-    /// Opens each of some files. What is typed for one is tried on the next.
+    /// Decrypts each file. Keys entered for one file are also tried on the following files.
     pub(super) fn open<const N: usize>(&self, paths: [&Path; N]) -> Result<[Opened; N]> {
         let mut keys = read_all(&self.keys)?;
         let mut opened = Vec::new();

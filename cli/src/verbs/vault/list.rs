@@ -1,4 +1,4 @@
-//! `strongroom vault list`.
+//! `strongroom vault list`: lists the mounts and secrets in a Vault snapshot.
 
 use std::collections::BTreeMap;
 use std::path::PathBuf;
@@ -39,7 +39,7 @@ struct SecretView<'a> {
     path: &'a str,
     mount: &'a str,
     kv_version: u8,
-    /// None where the engine keeps no versions.
+    /// `None` if the secrets engine is not versioned.
     current_version: Option<u64>,
     updated: Option<String>,
     custom_metadata: &'a BTreeMap<String, String>,
@@ -79,7 +79,8 @@ impl<'a> SecretView<'a> {
     }
 }
 
-/// A path as it is in the snapshot. Policies and `vault read` have `data/` or `metadata/` behind the mount.
+/// Converts a user-supplied path to the path in the snapshot. KV version 2 paths in policies and
+/// `vault read` have an extra `data/` or `metadata/` segment after the mount.
 pub(super) fn meant(catalog: &Catalog, typed: &str) -> String {
     let typed = typed.trim_start_matches('/');
     if catalog.secrets.keys().any(|path| is_within(path.as_bytes(), typed)) {
@@ -93,7 +94,7 @@ pub(super) fn meant(catalog: &Catalog, typed: &str) -> String {
     without.unwrap_or_else(|| typed.to_owned())
 }
 
-/// Says that nothing is at a path, and what is.
+/// Returns a not-found error for `path`, with a hint about what the snapshot contains.
 pub(super) fn missing(catalog: &Catalog, path: &str) -> CliError {
     let mount = catalog.mounts.iter().find(|mount| format!("{path}/").starts_with(&mount.path));
     let readable = catalog.mounts.iter().filter(|mount| mount.kv_version.is_some());

@@ -1,4 +1,5 @@
-//! `strongroom vault verify`.
+//! `strongroom vault verify`: checks a Vault snapshot's integrity and whether the given keys
+//! decrypt it.
 
 use std::path::PathBuf;
 
@@ -31,7 +32,7 @@ struct VerifyView<'a> {
     generation: &'a str,
     /// `proved` or `unproved`.
     proof: &'static str,
-    /// Why it is not proved.
+    /// The reason why verification is incomplete.
     #[serde(skip_serializing_if = "Option::is_none")]
     reason: Option<&'static str>,
     #[serde(skip_serializing_if = "Option::is_none")]
@@ -44,9 +45,9 @@ struct OpenedView<'a> {
     terms: &'a [u32],
     mounts: usize,
     secrets: usize,
-    /// How many of the keys are its.
+    /// Number of provided keys that belong to this snapshot.
     keys: usize,
-    /// The places of the others.
+    /// Locations of the provided keys that do not belong to this snapshot.
     other_keys: Vec<&'a str>,
 }
 

@@ -1,4 +1,4 @@
-//! Which points of which clusters stay, and which go.
+//! Text and JSON output that shows which backups each cluster keeps and which are pruned.
 
 use std::collections::BTreeMap;
 
@@ -12,18 +12,20 @@ use crate::output::Rows;
 use crate::views::{size, time};
 use crate::when;
 
-/// Runs of points in a cell of a table.
+/// Maximum number of sequence number ranges in a table cell.
 const RUNS_SHOWN: usize = 12;
 
-/// What a cluster is promised.
+/// The effective retention rules of a cluster.
 #[derive(Debug, Serialize)]
 struct PromiseView {
     labels: BTreeMap<String, String>,
-    /// Absent, like the next two, where no policy names it: it keeps everything.
+    /// This field and the next two are `None` if no policy selects the cluster, which then keeps
+    /// all backups.
     time_zone: Option<String>,
     keep: Option<BTreeMap<String, u64>>,
     points_most: Option<u64>,
-    /// Of all policies that name it; of each rule the first counts.
+    /// The rules of all policies that select the cluster. The first rule of each type takes
+    /// precedence.
     rules: Vec<RuleView>,
 }
 
@@ -42,7 +44,7 @@ impl From<v1::Promise> for PromiseView {
 }
 
 impl PromiseView {
-    /// Of each rule the line that counts, and those that it won over.
+    /// Returns the effective rule of each type, with the rules that it overrides.
     fn lines(&self) -> impl Iterator<Item = (&RuleView, &[RuleView])> {
         self.rules.chunk_by(|a, b| a.rule == b.rule).filter_map(<[RuleView]>::split_first)
     }
@@ -61,7 +63,7 @@ struct PointVerdictView {
     reasons: Vec<String>,
 }
 
-/// One cluster.
+/// The retention result for one cluster.
 #[derive(Debug, Serialize)]
 pub(crate) struct ClusterVerdictView {
     cluster: String,
@@ -71,13 +73,13 @@ pub(crate) struct ClusterVerdictView {
     keeps_less: bool,
     points: u64,
     points_going: u64,
-    /// The first and the last number of each run.
+    /// Inclusive ranges of the sequence numbers to prune.
     going: Vec<[u64; 2]>,
     bundles_freed: u64,
     bytes_freed: u64,
-    /// By which other labels of it wait.
+    /// ID of the pending label change, if any.
     labels_act: Option<u64>,
-    /// Newest first.
+    /// The result for each backup, newest first.
     #[serde(skip_serializing_if = "Vec::is_empty")]
     verdicts: Vec<PointVerdictView>,
 }
@@ -93,7 +95,7 @@ impl ClusterVerdictView {
         if runs.is_empty() { "-".to_owned() } else { runs.join(" ") }
     }
 
-    /// What changes of the rules, as `daily: 14 -> 7`; `None`: nothing.
+    /// Formats the rule changes, such as `daily: 14 -> 7`, or returns `None` if there are none.
     fn change_text(&self) -> Option<String> {
         let (now, then) = (&self.now, self.then.as_ref()?);
         if now.rules.is_empty() != then.rules.is_empty() {
@@ -126,7 +128,7 @@ impl ClusterVerdictView {
         if rows.is_empty() { String::new() } else { rows.render() }
     }
 
-    /// Each line that counts for it, with where it comes from.
+    /// Renders the cluster's effective rules and where each is defined.
     pub(crate) fn sources(&self, file: &str, zone: &TimeZone) -> String {
         let head = format!("{} with {}", self.cluster, labels_text(&self.now.labels));
         let waits =
@@ -162,10 +164,10 @@ impl ClusterVerdictView {
     }
 }
 
-/// All clusters that were asked for.
+/// The retention results for all requested clusters.
 #[derive(Debug, Default, Serialize)]
 pub(crate) struct VerdictsView {
-    /// Whether the change has to wait because of one of these clusters.
+    /// Whether the change keeps fewer backups for any of these clusters, and so must be delayed.
     pub(crate) keeps_less: bool,
     frozen: bool,
     pub(crate) points_going: u64,
@@ -175,7 +177,7 @@ pub(crate) struct VerdictsView {
 }
 
 impl VerdictsView {
-    /// Takes in the next message of the answer.
+    /// Adds the next message of the response stream.
     pub(crate) fn add(&mut self, message: v1::JudgePointsResponse) {
         self.frozen |= message.frozen;
         if let Some(verdict) = message.cluster {
@@ -217,7 +219,7 @@ impl VerdictsView {
         self.bytes_freed = self.clusters.iter().map(|cluster| cluster.bytes_freed).sum();
     }
 
-    /// The clusters for which something changes, and the sum.
+    /// Renders the affected clusters and the totals.
     pub(crate) fn describe(&self, zone: &TimeZone) -> String {
         let mut rows = Rows::new(&["CLUSTER", "KEEP", "BACKUPS", "TO PRUNE", "NUMBERS", "FREES"]);
         let mut points = String::new();
@@ -225,7 +227,7 @@ impl VerdictsView {
         clusters.sort_by_key(|cluster| &cluster.cluster);
         for cluster in clusters {
             let change = cluster.change_text();
-            // By a change that waits beside this one, or by the rules of a zone that are others now.
+            // The cause is another pending change, or a change in a time zone's rules.
             let change = change.or_else(|| cluster.keeps_less.then(|| "may keep fewer".to_owned()));
             if change.is_some() || cluster.points_going > 0 {
                 rows.push([

@@ -1,5 +1,6 @@
-//! Which command is an act, under which word, and what it is about. The words stand in entries that
-//! are kept for ever: none is ever renamed.
+//! Maps each command to its audit action name, recording policy and subject.
+//!
+//! Action names are stored permanently in audit entries and must never be renamed.
 
 use proto_types::ClusterId;
 
@@ -12,29 +13,32 @@ use crate::outcome::Outcome;
 use crate::rows::{BundleHome, FindingKey, ReadPurpose, Scope};
 use crate::state::State;
 
-/// How a command stands in the audit log.
+/// Describes how a command is recorded in the audit log.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Act {
-    /// The stable word.
+    /// The stable action name.
     pub word: &'static str,
-    /// When it is recorded.
+    /// The condition under which the command is recorded.
     pub when: When,
 }
 
-/// When a command is recorded. A refused one is whenever somebody else than a coordinator sent it.
+/// Determines whether an accepted command is recorded. A rejected command is always recorded unless
+/// a coordinator sent it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum When {
-    /// Accepted too, whoever sent it.
+    /// Recorded regardless of the sender.
     Always,
-    /// Accepted too, unless a coordinator sent it by itself.
+    /// Recorded unless a coordinator sent it.
     ByOthers,
-    /// The machine's own bookkeeping, or a part of an act that is recorded itself.
+    /// Recorded only if rejected. Used for internal bookkeeping, and for steps of an action that
+    /// has its own entry.
     Refused,
 }
 
 impl Command {
-    /// How it stands in the audit log: whoever adds a command decides it here. `None` for the one that
-    /// brings its own word.
+    /// Returns how the command is audited. Every new command needs an entry here.
+    ///
+    /// Returns `None` for the command that carries its own action name.
     #[must_use]
     pub const fn act(&self) -> Option<Act> {
         use When::{Always, ByOthers, Refused};
@@ -53,15 +57,15 @@ impl Command {
             Self::ExpireSessions(_) => ("expire-sessions", Refused),
             Self::RecordHolders(_) => ("record-holders", Refused),
             Self::RaiseFinding(_) => ("raise-finding", Refused),
-            // An agent takes back what it raised; a person takes away what somebody else may want to
-            // know of.
+            // An agent clears only findings that it raised, but a user may clear one that others
+            // still need to see.
             Self::ClearFinding(_) => ("clear-finding", ByOthers),
             Self::AddNode(_) => ("add-node", Always),
             Self::BeginChange(_) => ("change-voters", Always),
             Self::SealChange(_) => ("seal-voter-change", Refused),
             Self::EndChange(_) => ("end-voter-change", Always),
             Self::RemoveNode(_) => ("remove-node", Always),
-            // What is read out is recorded before the first byte, and not at its end.
+            // A snapshot download is recorded before its first byte is sent, not when it completes.
             Self::SealSnapshot(_) => ("seal-snapshot", Refused),
             Self::RecordManualSnapshot(_) => ("record-manual-snapshot", Refused),
             Self::BeginRestore(_) => ("begin-restore", Always),
@@ -74,7 +78,7 @@ impl Command {
             Self::SetBundleHome(SetBundleHome::Settle { .. }) => ("settle-bundle-home", Always),
             Self::AnnounceObject(_) => ("announce-object", Refused),
             Self::RecordObjects(_) => ("record-objects", Refused),
-            // One that failed is tried again and again, and is a finding.
+            // A failed snapshot is retried repeatedly and is reported as a finding instead.
             Self::RecordSnapshot(command) if command.snapshot.is_good() => {
                 ("save-scheduled-snapshot", Always)
             }
@@ -96,7 +100,7 @@ impl Command {
                 KeysCommand::AttestShare(_) => ("attest-share", Always),
                 KeysCommand::AcknowledgeErasure(_) => ("acknowledge-erasure", Always),
                 KeysCommand::SucceedAuthority(_) => ("rotate-authority", Always),
-                // Which certificate a party shows is in every entry of its own.
+                // Every entry from a principal already records the certificate that it presented.
                 KeysCommand::ShowAuthority(_) => ("show-authority", Refused),
                 KeysCommand::EndAuthority { .. } => ("end-authority", Always),
             },
@@ -121,7 +125,8 @@ impl Command {
     }
 }
 
-/// What a command is about. Only names that the fleet gives itself: never a path, never an item (K1).
+/// Returns the audit subject of a command. It contains only names that the fleet assigns, never a
+/// path or an item name (K1).
 pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Subject {
     match command {
         Command::RecordAct(command) => command.subject.clone(),
@@ -161,7 +166,8 @@ pub(super) fn subject(state: &State, command: &Command, outcome: &Outcome) -> Su
         Command::EndReadLease(command) => of_cluster(state.lease_cluster(&command.lease)),
         Command::RaiseFinding(command) => finding(&command.key),
         Command::ClearFinding(command) => match outcome {
-            // Its subject was in the state; of one that was not there it is anybody's text.
+            // Include the subject only if the finding existed. Otherwise it is arbitrary client
+            // input.
             Outcome::FindingCleared { existed: true } if !command.key.subject.is_empty() => {
                 let key = &command.key;
                 finding(key).with_text(&format!("{} {}", key.kind, key.subject))
@@ -309,7 +315,8 @@ fn keys(state: &State, command: &KeysCommand) -> Subject {
     }
 }
 
-/// What became of a change, and then as much of it as an entry takes.
+/// Formats the outcome of a retention change, followed by its details. The caller truncates the
+/// text.
 fn retention_set(outcome: &Outcome, parts: impl Iterator<Item = String>) -> String {
     let mut text = String::new();
     if let Outcome::RetentionSet { act, withdrawn } = outcome {
@@ -347,7 +354,7 @@ fn party(party: &PartyId) -> Subject {
     }
 }
 
-/// Enough of a token's hash to tell tokens apart.
+/// Formats a prefix of a token's hash that is long enough to distinguish tokens.
 fn token(hash: &[u8; 32]) -> String {
     format!("token {}", hex::encode(&hash[..8]))
 }

@@ -1,5 +1,7 @@
-//! How entries hang together, and a closed segment's bytes. Whoever knows where a segment ends, from
-//! the state or from the segment after it, can tell whether any byte of it was changed.
+//! The audit log's hash chain, and the file format of closed segments.
+//!
+//! The hash at the end of a segment, taken from the state or from the next segment, is enough to
+//! detect a change to any byte of the segment.
 
 use std::sync::Arc;
 
@@ -14,12 +16,12 @@ const LINK: &[u8] = b"strongroom audit entry v1\0";
 const MAGIC: &[u8; 8] = b"SRAUDIT1";
 const HEADER_BYTES: usize = 8 + FleetId::LEN + 8 + 32 + 4;
 
-/// A place in the log: an entry's number and the hash over it and all before it.
+/// A position in the audit log: an entry number and the chain hash up to that entry.
 #[derive(Clone, Copy, PartialEq, Eq, Default)]
 pub struct AuditHead {
-    /// The entry's number; 0: before the first.
+    /// The entry number, or 0 for the position before the first entry.
     pub number: u64,
-    /// SHA-256 over label, the hash before, and the encoded entry.
+    /// SHA-256 of a domain separation label, the previous hash and the encoded entry.
     pub hash: [u8; 32],
 }
 
@@ -29,33 +31,26 @@ impl std::fmt::Debug for AuditHead {
     }
 }
 
-/// Why bytes are not the log they should be.
+/// An error from parsing or verifying the audit log.
 #[derive(Debug, Clone, PartialEq, Eq, thiserror::Error)]
 pub enum ChainError {
-    /// No segment, or cut short.
     #[error("it is not a complete audit log segment")]
     Form,
-    /// Of another fleet.
     #[error("it belongs to fleet {found}")]
     OtherFleet {
-        /// Which.
         found: FleetId,
     },
-    /// An entry does not decode.
     #[error("entry {number} cannot be read")]
     Entry {
-        /// The number it should have.
+        /// The expected entry number.
         number: u64,
     },
-    /// An entry has another number than its place.
     #[error("found entry {found} where entry {number} was expected")]
     Number {
-        /// The number that belongs there.
+        /// The expected entry number.
         number: u64,
-        /// The number found.
         found: u64,
     },
-    /// The hashes do not lead to where they must.
     #[error("the hash chain does not match at entry {number}: an entry was modified")]
     Hash {
         /// The last entry's number.
@@ -64,24 +59,23 @@ pub enum ChainError {
 }
 
 impl AuditHead {
-    /// Before the first entry of a fleet's log.
+    /// Returns the position before the first entry of a fleet's log.
     #[must_use]
     pub fn first(fleet: FleetId) -> Self {
         Self { number: 0, hash: Sha256::digest_parts(&[FIRST, fleet.as_bytes()]) }
     }
 
-    /// After one more entry, whatever it says.
+    /// Returns the position after `encoded`, without validating the entry.
     #[must_use]
     pub fn link(&self, encoded: &[u8]) -> Self {
         let hash = Sha256::digest_parts(&[LINK, &self.hash, encoded]);
         Self { number: self.number + 1, hash }
     }
 
-    /// Goes on over the entry that must follow, of which only the number is read. Where the hashes lead to
-    /// a place that is known, every entry on the way is the one that was written.
+    /// Advances over the next entry, decoding only its number. Fails if the number is unreadable or
+    /// not consecutive.
     ///
-    /// # Errors
-    /// When it has another number, or none.
+    /// If the chain later reaches a known position, all entries up to that position are unmodified.
     pub fn pass(&mut self, encoded: &[u8]) -> Result<(), ChainError> {
         let number = self.number + 1;
         match codec::audit_entry_number(encoded) {
@@ -92,10 +86,8 @@ impl AuditHead {
         Ok(())
     }
 
-    /// Reads the entry that must follow.
-    ///
-    /// # Errors
-    /// When it does not decode, or has another number.
+    /// Decodes the next entry and advances over it. Fails if the entry is malformed or its number
+    /// is not consecutive.
     pub fn follow(&mut self, encoded: &[u8]) -> Result<AuditEntry, ChainError> {
         let number = self.number + 1;
         let entry = codec::decode_audit_entry(encoded).map_err(|_| ChainError::Entry { number })?;
@@ -107,12 +99,12 @@ impl AuditHead {
     }
 }
 
-/// A closed part of the log: always [`AUDIT_SEGMENT_ENTRIES`] entries.
+/// A closed part of the audit log, with exactly [`AUDIT_SEGMENT_ENTRIES`] entries.
 #[derive(Clone, PartialEq, Eq)]
 pub struct Segment {
-    /// Whose log.
+    /// The fleet that owns the log.
     pub fleet: FleetId,
-    /// Where the segment before ends.
+    /// The end of the previous segment.
     pub previous: AuditHead,
     /// The encoded entries.
     pub entries: Vec<Arc<[u8]>>,
@@ -125,13 +117,13 @@ impl std::fmt::Debug for Segment {
 }
 
 impl Segment {
-    /// Its number, from 0: the segments of a log are all of one length.
+    /// Returns the zero-based segment number. All segments have the same number of entries.
     #[must_use]
     pub fn number(&self) -> u64 {
         self.previous.number / AUDIT_SEGMENT_ENTRIES as u64
     }
 
-    /// The bytes of its file.
+    /// Encodes the segment in its file format.
     #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let length: usize = self.entries.iter().map(|entry| 4 + entry.len()).sum();
@@ -148,32 +140,28 @@ impl Segment {
         bytes
     }
 
-    /// Reads a file and checks that it is the segment of this fleet that ends there.
-    ///
-    /// # Errors
-    /// When it is anything else, by as much as one bit.
+    /// Parses a segment file and verifies that it belongs to `fleet` and ends at `end`. Any
+    /// modified bit causes an error.
     pub fn decode(bytes: &[u8], fleet: FleetId, end: AuditHead) -> Result<Self, ChainError> {
         let segment = Self::parse(bytes)?;
         if segment.fleet != fleet {
             return Err(ChainError::OtherFleet { found: segment.fleet });
         }
-        // Hashes that lead there are of the very bytes that were read when they were written. Only what
-        // is wrong has to be read again, to say where.
+        // If the hashes match, the bytes are unmodified and need no decoding. Decode the entries
+        // only on a mismatch, to locate the error.
         if segment.links() != end && segment.read()?.1 != end {
             return Err(ChainError::Hash { number: end.number });
         }
         Ok(segment)
     }
 
-    /// Where its entries end by their hashes, whatever they say.
+    /// Computes the end position from the entry hashes, without decoding the entries.
     fn links(&self) -> AuditHead {
         self.entries.iter().fold(self.previous, |at, encoded| at.link(encoded))
     }
 
-    /// Its entries, and where they end by their own hashes.
-    ///
-    /// # Errors
-    /// When an entry cannot be read, or has another number than its place.
+    /// Decodes the entries and returns them with the computed end position. Fails if an entry is
+    /// malformed or its number is not consecutive.
     pub fn read(&self) -> Result<(Vec<AuditEntry>, AuditHead), ChainError> {
         let mut at = self.previous;
         let entries = self.entries.iter().map(|encoded| at.follow(encoded));
@@ -181,10 +169,7 @@ impl Segment {
         Ok((entries, at))
     }
 
-    /// Reads the form alone: whether the entries are those once written is for a hash to say.
-    ///
-    /// # Errors
-    /// When it is no whole segment.
+    /// Parses the structure of a segment file without verifying the hash chain.
     pub fn parse(bytes: &[u8]) -> Result<Self, ChainError> {
         let mut rest = bytes;
         if take(&mut rest, MAGIC.len())? != MAGIC {
@@ -208,7 +193,7 @@ impl Segment {
         if !rest.is_empty() {
             return Err(ChainError::Form);
         }
-        // `previous` may hold any number: past the end of counting there is no log.
+        // The number in `previous` is untrusted, so reject values that would overflow.
         number.checked_add(count as u64 + 1).ok_or(ChainError::Form)?;
         Ok(Self { fleet, previous, entries })
     }

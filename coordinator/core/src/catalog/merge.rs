@@ -1,8 +1,8 @@
 //! Merges catalog records into a snapshot before it is restored.
 //!
-//! Records are not signed, so they only say where to look. Each backup is checked against the signed
-//! headers of its bundles, as a commit is (invariant K3). A record never removes a backup, shortens a
-//! hold, changes the labels of a known cluster or approves a signing key.
+//! Records are not signed, so they serve only as an index. Each backup is checked against the
+//! signed headers of its bundles, as a commit is (invariant K3). A record never removes a backup,
+//! shortens a hold, changes the labels of a known cluster or approves a signing key.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -148,7 +148,7 @@ struct ClusterCatalog<'a> {
     headers: &'a BTreeMap<BundleId, SignedHeader>,
     /// Every signing key that the snapshot or the newest record has for the cluster.
     signers: Vec<SigningPublicKey>,
-    /// Bundles whose header is not signed by one of them, or contradicts the record.
+    /// Bundles whose header is not signed by one of `signers`, or contradicts the record.
     invalid: BTreeSet<BundleId>,
 }
 
@@ -250,7 +250,8 @@ impl<'a> ClusterCatalog<'a> {
                 }
                 continue;
             }
-            // Pruned after the record was written. The newest is never pruned: it is listed as absent.
+            // Skip a backup that was pruned after the record was written. The newest backup is
+            // never pruned, so it is kept with its bundles marked absent.
             let is_gone = self.bundles[&point.manifest].object.is_none();
             if is_gone && point.sequence != self.cluster.head.sequence {
                 continue;
@@ -274,7 +275,7 @@ impl<'a> ClusterCatalog<'a> {
                 report.has_newer_recovery_key |= row.facts.recovery as usize > rotations;
             }
         }
-        // Numbers and epochs that the lost fleet gave out are never used again.
+        // Never reuse sequence numbers or epochs that the lost coordinators issued.
         cluster.epoch = cluster.epoch.max(self.cluster.epoch);
         cluster.sequence_floor = cluster.sequence_floor.max(self.cluster.sequence_floor);
         let is_genuine = !report.rejected.contains(&self.cluster.head.sequence);
@@ -290,7 +291,7 @@ impl<'a> ClusterCatalog<'a> {
         report
     }
 
-    /// Gives a backup of the snapshot the wraps that replaced its own in a recovery key rotation.
+    /// Updates a backup in the snapshot with the wrapped keys from a later recovery key rotation.
     fn update_wraps(&self, state: &mut State, newer: &PointRow) {
         let Some(point) = self.snapshot.point(&newer.cluster, newer.sequence) else { return };
         let facts = &self.bundles[&newer.wraps].facts;
@@ -304,7 +305,7 @@ impl<'a> ClusterCatalog<'a> {
         }
     }
 
-    /// Takes over holds, findings, key orders and the state of the agent's certificates.
+    /// Merges holds, findings, key rotation orders and the state of the agent's certificates.
     fn merge_metadata(&self, state: &mut State, records: &[CatalogRecord]) {
         let (id, newest) = (self.cluster.id, self.newest);
         state.level = state.level.max(newest.level);
@@ -346,7 +347,7 @@ impl<'a> ClusterCatalog<'a> {
     }
 }
 
-/// Whether a signed header says the same about a bundle as its row.
+/// Returns whether a bundle's signed header matches its row.
 fn describes(signed: &SignedHeader, fleet: FleetId, facts: &BundleFacts) -> bool {
     let header = signed.header();
     (header.fleet, header.cluster, header.kind) == (fleet, facts.cluster, facts.kind)

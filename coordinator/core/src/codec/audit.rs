@@ -1,5 +1,6 @@
-//! The bytes of the audit log: its entries, who sent a request, and its rows in the state. An entry's
-//! bytes are what its hash goes over: there is one encoding of each, and it never changes.
+//! Encodes audit entries, request senders and the audit log's rows in the state.
+//!
+//! An entry's encoded bytes are hashed, so its encoding is canonical and must never change.
 
 use std::sync::Arc;
 
@@ -23,16 +24,16 @@ pub(super) struct WireActor {
     /// 1 operator, 2 agent, 3 coordinator, 4 token, 5 console.
     #[prost(uint32, tag = "1")]
     kind: u32,
-    /// Of an operator.
+    /// Set for a user.
     #[prost(string, tag = "2")]
     name: String,
-    /// Of an operator.
+    /// Set for a user.
     #[prost(uint32, tag = "3")]
     role: u32,
-    /// The agent's cluster, or how the token's hash begins.
+    /// The agent's cluster ID, or the prefix of the token's hash.
     #[prost(bytes = "vec", tag = "4")]
     id: Vec<u8>,
-    /// Of a coordinator or console.
+    /// Set for a coordinator or console.
     #[prost(uint64, tag = "5")]
     node: u64,
 }
@@ -66,7 +67,7 @@ impl WireActor {
             5 => Actor::Console(node),
             _ => return Err(DecodeError::Unknown { what: WHAT }),
         };
-        // Fields that mean nothing for this kind must not be there.
+        // Reject fields that do not apply to this kind.
         if Self::put(&actor) == wire { Ok(actor) } else { Err(at.invalid()) }
     }
 }
@@ -128,7 +129,7 @@ impl WireSubject {
             node: wire.node.map(NodeId::new),
             text: wire.text,
         };
-        // None at all is not written.
+        // An empty subject must be encoded as absent.
         if subject == Subject::default() { Err(at.invalid()) } else { Ok(subject) }
     }
 }
@@ -166,7 +167,7 @@ pub(super) fn put_entry(entry: &AuditEntry) -> WireEntry {
     }
 }
 
-/// An entry of which only the number is read.
+/// A partial entry, used to decode only the number.
 #[derive(Clone, PartialEq, Message)]
 struct WireNumber {
     #[prost(uint64, tag = "1")]
@@ -254,7 +255,7 @@ pub(super) fn get_log(wire: &WireLog) -> Result<AuditLog, DecodeError> {
     Ok(AuditLog { base, head, ..AuditLog::default() })
 }
 
-/// Adds an encoded entry after the last one that was read.
+/// Appends an encoded entry to the log that is being read.
 pub(super) fn add_entry(log: &mut AuditLog, encoded: Vec<u8>) -> Result<(), DecodeError> {
     if encoded.len() > AUDIT_ENTRY_BYTES_MAX || log.tail.len() >= AUDIT_SEGMENT_ENTRIES {
         return Err(At(WHAT, "entry").invalid());
@@ -263,7 +264,7 @@ pub(super) fn add_entry(log: &mut AuditLog, encoded: Vec<u8>) -> Result<(), Deco
     Ok(())
 }
 
-/// The entries that were read lead from the last closed segment to the head, and nowhere else.
+/// Verifies that the entries form a hash chain from the last closed segment to the head.
 pub(super) fn check_log(log: &AuditLog) -> Result<(), DecodeError> {
     let mut at = log.base;
     for encoded in &log.tail {
@@ -278,7 +279,7 @@ pub(super) fn check_log(log: &AuditLog) -> Result<(), DecodeError> {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WirePending {
-    /// The last one's.
+    /// The sender of the most recent rejection.
     #[prost(message, optional, tag = "1")]
     sender: Option<WireSender>,
     #[prost(string, tag = "2")]

@@ -1,5 +1,5 @@
-//! What is encoded of the bundles' home, the bucket's objects and the scheduled snapshots, in
-//! requests and in the state.
+//! Encodes the bundle storage location, bucket objects and snapshot records, in log entries and in
+//! the state.
 
 use prost::Message;
 use proto_types::{BundleId, LogIndex, LogTime};
@@ -16,10 +16,10 @@ const STATE: &str = "state";
 
 #[derive(Clone, Copy, PartialEq, Message)]
 pub(super) struct WireSetBundleHome {
-    /// 0: the move is over.
+    /// The destination, or 0 to complete a migration.
     #[prost(uint32, tag = "1")]
     to: u32,
-    /// The move that is over; else 0.
+    /// Log index at which the migration to complete began, or 0 when starting one.
     #[prost(uint64, tag = "2")]
     began: u64,
 }
@@ -69,16 +69,16 @@ pub(super) fn get_announce(wire: &WireAnnounceObject) -> Result<AnnounceObject, 
 pub(super) struct WireRecordObjects {
     #[prost(uint64, tag = "1")]
     began: u64,
-    /// Bundle ids, one after the other.
+    /// Concatenated bundle IDs.
     #[prost(bytes = "vec", tag = "2")]
     present: Vec<u8>,
-    /// Bundle ids, one after the other.
+    /// Concatenated bundle IDs.
     #[prost(bytes = "vec", tag = "3")]
     absent: Vec<u8>,
-    /// Bundle ids, one after the other.
+    /// Concatenated bundle IDs.
     #[prost(bytes = "vec", tag = "4")]
     gone: Vec<u8>,
-    /// Their generations.
+    /// The generation of each bundle in `gone`.
     #[prost(uint64, repeated, tag = "5")]
     generations: Vec<u64>,
 }
@@ -196,7 +196,7 @@ pub(super) fn get_home_row(wire: &WireHome) -> Result<Home, DecodeError> {
         settled: wire.settled,
         changed: LogIndex::new(wire.changed),
     };
-    // What nobody ever decided is not written.
+    // The default value is never written.
     if home == Home::default() { Err(At(STATE, "home").invalid()) } else { Ok(home) }
 }
 
@@ -208,7 +208,7 @@ pub(super) struct WireObject {
     bundle: Vec<u8>,
     #[prost(uint64, tag = "3")]
     bytes: u64,
-    /// The upload; empty: it is to be deleted.
+    /// The upload lease, or empty if the object is to be deleted.
     #[prost(bytes = "vec", tag = "4")]
     lease: Vec<u8>,
     #[prost(message, optional, tag = "8")]

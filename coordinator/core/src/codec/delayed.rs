@@ -1,4 +1,4 @@
-//! What is encoded of acts that wait, in requests and in the state.
+//! Encodes pending changes, in log entries and in the state.
 
 use std::collections::BTreeMap;
 
@@ -58,7 +58,7 @@ impl WireAct {
             },
             _ => return Err(at.invalid()),
         };
-        // Fields that mean nothing for this kind must not be there.
+        // Reject fields that do not apply to this kind.
         if Self::put(&act) == *wire { Ok(act) } else { Err(at.invalid()) }
     }
 }

@@ -1,4 +1,4 @@
-//! What is encoded of enrolment: parties, tokens and agents that wait, in requests and in the state.
+//! Encodes principals, enrollment tokens and pending enrollments, in log entries and in the state.
 
 use std::collections::BTreeMap;
 
@@ -20,13 +20,13 @@ pub(super) struct WireParty {
     /// 1 coordinator, 2 agent, 3 operator.
     #[prost(uint32, tag = "1")]
     kind: u32,
-    /// Of a coordinator.
+    /// Set for a coordinator.
     #[prost(uint64, tag = "2")]
     node: u64,
-    /// Of an agent.
+    /// Set for an agent.
     #[prost(bytes = "vec", tag = "3")]
     cluster: Vec<u8>,
-    /// Of an operator.
+    /// Set for a user.
     #[prost(string, tag = "4")]
     name: String,
 }
@@ -50,14 +50,14 @@ impl WireParty {
             3 => PartyId::Operator(wire.name.clone()),
             _ => return Err(at.invalid()),
         };
-        // Fields that mean nothing for this kind must not be there.
+        // Reject fields that do not apply to this kind.
         if Self::put(&party) == wire { Ok(party) } else { Err(at.invalid()) }
     }
 }
 
 #[derive(Clone, PartialEq, Message)]
 struct WireGrant {
-    /// 1 one cluster, 2 an operator, 3 clusters that wait.
+    /// 1 for one cluster, 2 for a user, 3 for multiple clusters that need approval.
     #[prost(uint32, tag = "1")]
     kind: u32,
     #[prost(bytes = "vec", tag = "2")]
@@ -269,7 +269,7 @@ pub(super) struct WirePartyRow {
     since_ms: u64,
     #[prost(uint64, tag = "5")]
     ends_ms: u64,
-    /// 0: none.
+    /// 0 if the principal has no role.
     #[prost(uint32, tag = "6")]
     role: u32,
     #[prost(message, optional, tag = "7")]

@@ -1,4 +1,4 @@
-//! What is encoded of holds and of the keys of deleted clusters, in requests and in the state.
+//! Encodes holds and the key erasure records of deleted clusters, in log entries and in the state.
 
 use prost::Message;
 use proto_types::{BundleId, ClusterId, LogIndex, LogTime, NodeId, Sequence};
@@ -78,7 +78,7 @@ pub(super) fn get_acknowledge(wire: WireAcknowledge) -> AcknowledgeErasure {
 struct WireNode {
     #[prost(uint64, tag = "1")]
     node: u64,
-    /// When it said that nothing is left; absent: not yet.
+    /// Time at which the node acknowledged the erasure, if it has done so.
     #[prost(uint64, optional, tag = "2")]
     said_ms: Option<u64>,
 }

@@ -1,4 +1,4 @@
-//! What is encoded of keys, in requests and in the state.
+//! Encodes key management commands and rows, in log entries and in the state.
 
 use prost::{Message, Oneof};
 use proto_types::{ClusterId, Epoch, KeyFingerprint, LogTime, SigningPublicKey};
@@ -352,7 +352,7 @@ pub(super) fn get_orders(wire: &WireOrders) -> Result<(ClusterId, KeyOrders), De
 pub(super) struct WireLineage {
     #[prost(bytes = "vec", tag = "1")]
     cluster: Vec<u8>,
-    /// Keys, one after the other.
+    /// Concatenated public signing keys.
     #[prost(bytes = "vec", tag = "2")]
     former: Vec<u8>,
     #[prost(uint64, optional, tag = "3")]

@@ -1,5 +1,7 @@
-//! Outcomes, as answers travel and as sessions keep them. One flat message: `kind` says which
-//! outcome it is and with it which fields mean something; all others are left out.
+//! Encodes command outcomes for responses and for the session result cache.
+//!
+//! All outcomes share one flat message. `kind` selects the outcome and the fields that apply. All
+//! other fields are omitted.
 
 use prost::Message;
 use proto_types::{Epoch, LogIndex, LogTime, NodeId, Sequence};
@@ -13,28 +15,28 @@ const WHAT: &str = "outcome";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireOutcome {
-    /// Numbers are never reused.
+    /// The outcome variant. Numbers are never reused.
     #[prost(uint32, tag = "1")]
     kind: u32,
-    /// Fleet, cluster or lease.
+    /// A fleet, cluster or lease ID.
     #[prost(bytes = "vec", tag = "2")]
     id: Vec<u8>,
     #[prost(bytes = "vec", tag = "3")]
     manifest: Vec<u8>,
-    /// Epoch, sequence, node or level.
+    /// An epoch, sequence number, node ID, feature level or similar value.
     #[prost(uint64, tag = "4")]
     number: u64,
     #[prost(uint64, tag = "5")]
     index: u64,
     #[prost(uint64, tag = "6")]
     time_ms: u64,
-    /// Ended or changed.
+    /// A count, such as the number of ended or changed rows.
     #[prost(uint64, tag = "7")]
     done: u64,
-    /// Skipped or unknown.
+    /// A second count, such as the number of skipped or unknown rows.
     #[prost(uint64, tag = "8")]
     left: u64,
-    /// Was live, is new, existed, or was done.
+    /// The variant's boolean field, such as `was_live`, `new`, `existed` or `done`.
     #[prost(bool, tag = "9")]
     flag: bool,
     #[prost(message, optional, tag = "10")]
@@ -279,6 +281,6 @@ pub(super) fn from_wire(wire: WireOutcome) -> Result<Outcome, DecodeError> {
         122 => Outcome::AgentRecorded,
         _ => return Err(DecodeError::Unknown { what: WHAT }),
     };
-    // Fields that mean nothing for this kind must not be there.
+    // Reject fields that do not apply to this kind.
     if to_wire(&outcome) == wire { Ok(outcome) } else { Err(at("kind").invalid()) }
 }

@@ -1,4 +1,5 @@
-//! Refusals, within outcomes. Flat like them: `kind` says which fields mean something.
+//! Encodes the rejections inside outcomes as one flat message, in which `kind` selects the fields
+//! that apply.
 
 use prost::Message;
 use proto_types::{Epoch, LogIndex, NodeId, Sequence};
@@ -13,25 +14,25 @@ const WHAT: &str = "refusal";
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireRefusal {
-    /// Numbers are never reused.
+    /// The variant. Numbers are never reused.
     #[prost(uint32, tag = "1")]
     kind: u32,
-    /// Fleet, cluster, lease, session, bundle, or how a bundle begins.
+    /// A fleet, cluster, lease, session or bundle ID, or a bundle ID prefix.
     #[prost(bytes = "vec", tag = "2")]
     id: Vec<u8>,
-    /// The first missing key.
+    /// ID of the first missing data key.
     #[prost(bytes = "vec", tag = "3")]
     dek: Vec<u8>,
-    /// Name or UID.
+    /// A name, address or UID.
     #[prost(string, tag = "4")]
     text: String,
-    /// Field, limit, role or header's problem or field.
+    /// The tag of a nested enum: a field, limit, role or problem.
     #[prost(uint32, tag = "5")]
     word: u32,
-    /// What was offered, what there is, or the node.
+    /// The offered or actual value, or a node ID.
     #[prost(uint64, tag = "6")]
     have: u64,
-    /// What it should have been.
+    /// The expected value.
     #[prost(uint64, tag = "7")]
     want: u64,
 }
@@ -175,7 +176,7 @@ pub(super) fn from_wire(wire: WireRefusal) -> Result<Refusal, DecodeError> {
     let bundle = || id(at("bundle"), &wire.id);
     let text = || wire.text.clone();
     let node = NodeId::new(wire.have);
-    // Fields that mean nothing for the kind are noticed with the outcome around it.
+    // The decoder of the enclosing outcome rejects fields that do not apply to this kind.
     Ok(match wire.kind {
         1 => Refusal::FleetMissing,
         2 => Refusal::FleetExists { fleet: id(at("fleet"), &wire.id)?, name: text() },

@@ -1,4 +1,5 @@
-//! Requests as they stand in the log. Tags are never reused; a new command gets a new tag.
+//! Encodes requests as Raft log entries. Tags are never reused, so every new command gets a new
+//! tag.
 
 use std::collections::BTreeMap;
 
@@ -34,7 +35,7 @@ pub(super) struct WireRequest {
     number: u64,
     #[prost(uint64, tag = "3")]
     time_ms: u64,
-    /// Absent in the log of a fleet below level 2.
+    /// Absent below feature level 2.
     #[prost(message, optional, tag = "4")]
     sender: Option<audit::WireSender>,
     #[prost(
@@ -56,7 +57,7 @@ enum WireCommand {
     AcquireEpoch(WireAcquireEpoch),
     #[prost(message, tag = "19")]
     OpenUpload(WireOpenUpload),
-    /// The lease.
+    /// The lease ID.
     #[prost(bytes = "vec", tag = "20")]
     RenewLease(Vec<u8>),
     #[prost(message, tag = "21")]
@@ -65,13 +66,13 @@ enum WireCommand {
     CommitPoint(WireCommitPoint),
     #[prost(message, tag = "23")]
     OpenReadLease(WireOpenReadLease),
-    /// The lease.
+    /// The lease ID.
     #[prost(bytes = "vec", tag = "24")]
     EndReadLease(Vec<u8>),
-    /// Lease ids, one after the other.
+    /// Concatenated lease IDs.
     #[prost(bytes = "vec", tag = "25")]
     ExpireLeases(Vec<u8>),
-    /// Session ids, one after the other.
+    /// Concatenated session IDs.
     #[prost(bytes = "vec", tag = "26")]
     ExpireSessions(Vec<u8>),
     #[prost(message, tag = "27")]
@@ -88,7 +89,7 @@ enum WireCommand {
     SealChange(WireOfChange),
     #[prost(message, tag = "33")]
     EndChange(WireOfChange),
-    /// The node.
+    /// The node ID.
     #[prost(uint64, tag = "34")]
     RemoveNode(u64),
     /// The nonce.
@@ -98,10 +99,10 @@ enum WireCommand {
     BeginRestore(WireBeginRestore),
     #[prost(message, tag = "41")]
     RestorePiece(WireRestorePiece),
-    /// The restore.
+    /// The restore ID.
     #[prost(bytes = "vec", tag = "42")]
     FinishRestore(Vec<u8>),
-    /// The restore.
+    /// The restore ID.
     #[prost(bytes = "vec", tag = "43")]
     AbandonRestore(Vec<u8>),
     #[prost(message, tag = "52")]
@@ -124,7 +125,7 @@ enum WireCommand {
     CreateJoinToken(WireCreateJoinToken),
     #[prost(message, tag = "38")]
     RedeemJoinToken(WireRedeemJoinToken),
-    /// The level.
+    /// The new feature level.
     #[prost(uint64, tag = "48")]
     RaiseLevel(u64),
     #[prost(message, tag = "49")]
@@ -149,7 +150,7 @@ enum WireCommand {
     RequestAct(delayed::WireAct),
     #[prost(message, tag = "69")]
     DecideAct(delayed::WireDecideAct),
-    /// The act.
+    /// The ID of the pending change.
     #[prost(uint64, tag = "70")]
     PerformAct(u64),
     #[prost(message, tag = "71")]
@@ -180,7 +181,7 @@ struct WireBeginRestore {
     state_sha256: Vec<u8>,
     #[prost(uint64, tag = "6")]
     state_bytes: u64,
-    /// Ascending.
+    /// Node IDs in ascending order.
     #[prost(uint64, repeated, tag = "7")]
     nodes: Vec<u64>,
 }
@@ -240,7 +241,7 @@ struct WireRecoverByForce {
     name: String,
     #[prost(string, tag = "3")]
     address: String,
-    /// Ascending.
+    /// Node IDs in ascending order.
     #[prost(uint64, repeated, tag = "4")]
     members: Vec<u64>,
     #[prost(uint64, tag = "5")]
@@ -259,10 +260,10 @@ struct WireMoveNode {
 
 #[derive(Clone, PartialEq, Message)]
 struct WireBeginChange {
-    /// Ascending.
+    /// Node IDs in ascending order.
     #[prost(uint64, repeated, tag = "1")]
     voters: Vec<u64>,
-    /// 0: none.
+    /// The node to remove, or 0 for none.
     #[prost(uint64, tag = "2")]
     remove: u64,
 }
@@ -349,7 +350,7 @@ struct WireCommitPoint {
 enum WireContent {
     #[prost(message, tag = "7")]
     Changed(WireChanged),
-    /// The signature of the statement.
+    /// The signature of the statement that nothing changed.
     #[prost(bytes = "vec", tag = "8")]
     Unchanged(Vec<u8>),
 }
@@ -358,7 +359,7 @@ enum WireContent {
 struct WireChanged {
     #[prost(message, repeated, tag = "1")]
     added: Vec<WireAddedBundle>,
-    /// First eight bytes of bundle ids, one after the other.
+    /// Concatenated 8-byte prefixes of bundle IDs.
     #[prost(bytes = "vec", tag = "2")]
     dropped: Vec<u8>,
     #[prost(bytes = "vec", tag = "3")]
@@ -383,7 +384,7 @@ pub(super) struct WireAddedBundle {
     holders: Vec<u64>,
     #[prost(bool, tag = "6")]
     in_bucket: bool,
-    /// Absent in entries below level 2.
+    /// Absent below feature level 2.
     #[prost(bytes = "vec", tag = "7")]
     carried: Vec<u8>,
 }
@@ -406,10 +407,10 @@ struct WireOpenReadLease {
 struct WireRecordHolders {
     #[prost(uint64, tag = "1")]
     node: u64,
-    /// Bundle ids, one after the other.
+    /// Concatenated bundle IDs.
     #[prost(bytes = "vec", tag = "2")]
     present: Vec<u8>,
-    /// Bundle ids, one after the other.
+    /// Concatenated bundle IDs.
     #[prost(bytes = "vec", tag = "3")]
     absent: Vec<u8>,
     #[prost(uint64, tag = "4")]
@@ -627,7 +628,8 @@ pub(super) fn from_wire(wire: WireRequest) -> Result<Request, DecodeError> {
         session: session.map(|session| (session, wire.number)),
         time: LogTime::from_millis(wire.time_ms),
         sender: wire.sender.map(audit::WireSender::get).transpose()?,
-        // `exact` has noticed the tag of a newer command before; this is an entry without any.
+        // Unknown command tags have already been rejected, so `None` means that the entry has no
+        // command.
         command: get_command(present(At(WHAT, "command"), wire.command)?)?,
     })
 }

@@ -1,4 +1,4 @@
-//! What is encoded of policies, labels and removals, in requests and in the state.
+//! Encodes retention policies, label changes and pruning commands, in log entries and in the state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -21,7 +21,7 @@ pub(super) struct WirePolicies {
     file: String,
     #[prost(string, tag = "2")]
     zone: String,
-    /// The second from which each offset counts.
+    /// The time, in seconds, from which each entry of `offsets` applies.
     #[prost(sint64, repeated, tag = "3")]
     changes: Vec<i64>,
     #[prost(sint32, repeated, tag = "4")]
@@ -34,13 +34,14 @@ pub(super) struct WirePolicies {
 struct WirePolicy {
     #[prost(string, tag = "1")]
     name: String,
-    /// By key.
+    /// Sorted by key.
     #[prost(message, repeated, tag = "2")]
     terms: Vec<WireTerm>,
-    /// Last, within in seconds, hourly, daily, weekly, monthly, yearly.
+    /// The rule values in this order: last, within (seconds), hourly, daily, weekly, monthly,
+    /// yearly.
     #[prost(uint64, repeated, tag = "3")]
     keep: Vec<u64>,
-    /// Of each of these.
+    /// The policy file line of each value in `keep`.
     #[prost(uint32, repeated, tag = "4")]
     lines: Vec<u32>,
 }
@@ -49,7 +50,7 @@ struct WirePolicy {
 struct WireTerm {
     #[prost(string, tag = "1")]
     key: String,
-    /// Ascending.
+    /// Sorted in ascending order.
     #[prost(string, repeated, tag = "2")]
     values: Vec<String>,
     #[prost(bool, tag = "3")]
@@ -98,7 +99,7 @@ pub(super) fn get_policies(wire: &WirePolicies) -> Result<Arc<Policies>, DecodeE
         let list = wire.list.iter().map(policy).collect::<Option<_>>()?;
         Some(Policies { file: wire.file.clone(), zone, list })
     };
-    // Nothing of it is passed over, or in another order.
+    // Require the canonical encoding, with nothing ignored or reordered.
     let policies = read().filter(|policies| put_policies(policies) == *wire);
     policies.map(Arc::new).ok_or_else(|| At(WHAT, "policies").invalid())
 }
@@ -109,7 +110,7 @@ pub(super) struct WireLabels {
     cluster: Vec<u8>,
     #[prost(btree_map = "string, string", tag = "2")]
     set: BTreeMap<String, String>,
-    /// Ascending.
+    /// Sorted in ascending order.
     #[prost(string, repeated, tag = "3")]
     remove: Vec<String>,
 }
@@ -131,7 +132,7 @@ pub(super) fn get_labels(wire: WireLabels) -> Result<SetLabels, DecodeError> {
 pub(super) struct WireRemove {
     #[prost(bytes = "vec", tag = "1")]
     cluster: Vec<u8>,
-    /// The first and the last number of each.
+    /// Inclusive ranges, as consecutive pairs of first and last sequence number.
     #[prost(uint64, repeated, tag = "2")]
     runs: Vec<u64>,
     #[prost(uint64, repeated, tag = "3")]
@@ -171,7 +172,7 @@ pub(super) struct WireRetention {
     demoted_ms: u64,
     #[prost(bool, tag = "5")]
     knows_founder: bool,
-    /// By their numbers.
+    /// Sorted by change ID.
     #[prost(message, repeated, tag = "6")]
     withdrawn: Vec<delayed::WireActRow>,
 }

@@ -1,16 +1,17 @@
-//! The whole state as a stream of rows, for Raft snapshots.
+//! Encodes the whole state as a stream of rows, for Raft snapshots.
 //!
 //! ```text
 //! state = "SRSTATE\0" version:u16 row* end
 //! row   = length:u32 message            integers little-endian
 //! ```
-//! Rows come in an order in which each one finds what it refers to: meta, clusters, bundles, points
-//! (oldest first), leases, sessions, findings,
-//! nodes, the change of voters, the restore under way with its pieces, forced recoveries, the
-//! bundles' home, objects, scheduled snapshots, the certificate authority, join tokens, the audit log,
-//! parties, enrolment tokens, agents that wait, how long acts wait, and those that do, former recovery
-//! keys, attested shares, orders for keys, lineages, holds, keys of deleted clusters, former certificate
-//! authorities, who has moved on from the last of them, and the policies.
+//!
+//! Every row follows the rows that it references. The order is: metadata, clusters, bundles,
+//! backups (oldest first), leases, sessions, findings, nodes, the membership change, the snapshot
+//! restore in progress with its chunks, forced recoveries, the bundle storage location, objects,
+//! snapshot records, the CA, join tokens, the audit log, principals, enrollment tokens, pending
+//! enrollments, the delay for pending changes, pending changes, former recovery keys, attested
+//! shares, key rotation orders, lineages, holds, key erasures, former CAs, principals that have
+//! migrated to the current CA, and retention policies.
 
 use std::borrow::Cow;
 use std::io::{Read, Write};
@@ -38,7 +39,8 @@ mod needs;
 mod point;
 mod rows;
 
-/// The longest rows are sessions: 64 results of at most a few hundred bytes. A hundred times that.
+/// Maximum row length. The longest rows are sessions, with 64 results of a few hundred bytes each.
+/// The limit is about a hundred times that.
 const ROW_BYTES_MAX: u32 = 4 << 20;
 const WHAT: &str = "state";
 const META_FIRST: &str = "the meta row is not the first";
@@ -48,12 +50,13 @@ pub(super) fn write(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
     write_rest(state, out)
 }
 
-/// Points that go into the first part: most rows are points, and so both take as long.
+/// Returns the number of backups in the first part. Most rows are backups, so half of them balances
+/// the two parts.
 fn first_points(state: &State) -> usize {
     state.points.len() / 2
 }
 
-/// The first part of the bytes.
+/// Writes the first part of the encoded state.
 pub(super) fn write_first(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
     let mut writer = RowWriter::new(out);
     writer.begin();
@@ -68,11 +71,11 @@ pub(super) fn write_first(state: &State, out: &mut dyn Write) -> std::io::Result
     writer.flush()
 }
 
-/// The bytes that follow.
+/// Writes the second part of the encoded state.
 pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<()> {
     let mut writer = RowWriter::new(out);
     let first = first_points(state);
-    // The meta row and those after it.
+    // Count the rows of the first part, including the meta row.
     writer.rows = (1 + state.clusters.len() + state.bundles.len() + first) as u64;
     writer.points(state, first..state.points.len())?;
     for (id, lease) in &state.uploads {
@@ -176,7 +179,7 @@ pub(super) fn write_rest(state: &State, out: &mut dyn Write) -> std::io::Result<
     writer.flush()
 }
 
-/// Bytes that are written at once.
+/// Number of buffered bytes that triggers a write.
 const PIECE_BYTES: usize = 64 << 10;
 
 struct RowWriter<'a> {
@@ -202,7 +205,7 @@ impl<'a> RowWriter<'a> {
     }
 
     fn points(&mut self, state: &State, which: Range<usize>) -> std::io::Result<()> {
-        // Older programs must be able to read what is written below that level.
+        // Below this feature level, keep the format that older releases can read.
         let mut needs = (state.level >= RETENTION_LEVEL).then(|| NeedsWriter::new(state));
         for row in state.points.values().take(which.end).skip(which.start) {
             let needs = needs.as_mut().map_or(&[][..], |needs| needs.bytes(&row.needs));
@@ -266,10 +269,10 @@ pub(super) fn read(input: &mut dyn Read) -> Result<State, DecodeError> {
     Ok(state)
 }
 
-/// A row that was read.
+/// A row that was read from the stream.
 enum Found<'a> {
     Row(Row),
-    /// Without what it needs, and the bytes that say that.
+    /// A backup whose `needs` set is not filled in yet, with the encoded form of that set.
     Point(PointRow, Cow<'a, [u8]>),
 }
 
@@ -391,7 +394,8 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             once(&mut state.objects, key, object)?;
         }
         Row::Snapshot(row) => {
-            // The last one, then the last good one, which may be the same.
+            // The latest snapshot comes first, then the latest successful one. They may be the
+            // same.
             let row = bucket::get_snapshot(WHAT, row)?;
             match (&state.last_snapshot, &state.last_good_snapshot) {
                 (None, _) => state.last_snapshot = Some(row),
@@ -500,7 +504,7 @@ fn add(state: &mut State, row: Row, is_first: bool) -> Result<(), DecodeError> {
             }
             state.retention = retention::get_row(&row)?;
         }
-        // `read` takes these itself.
+        // `read` handles these rows.
         Row::Point(_) | Row::End(_) => {
             return Err(contradiction("unexpected row after the last row"));
         }

@@ -1,4 +1,4 @@
-//! What is encoded of certificate authorities that follow each other, in requests and in the state.
+//! Encodes CA rotation commands and former CAs, in log entries and in the state.
 
 use prost::Message;
 use proto_types::LogTime;
@@ -70,7 +70,7 @@ pub(super) fn get_former(wire: WireFormerAuthority) -> FormerAuthority {
     }
 }
 
-/// A party that showed a certificate of the newest authority.
+/// A principal that has presented a certificate from the newest CA.
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireMoved {
     #[prost(message, optional, tag = "1")]

@@ -1,5 +1,5 @@
-//! What the encoded forms share: ids as bytes, lists of ids as one run of bytes, closed sets of
-//! words as numbers, and the messages that occur in more than one of them.
+//! Shared encoding helpers: IDs as bytes, ID lists as concatenated bytes, enums as numbers, and
+//! messages that several formats use.
 
 use std::collections::BTreeSet;
 
@@ -18,7 +18,7 @@ use crate::rows::{
     RecoveryPublicKey, Scope,
 };
 
-/// Where a field stands, for the error.
+/// The data type and field name to report in a decoding error.
 #[derive(Clone, Copy)]
 pub(super) struct At(pub(super) &'static str, pub(super) &'static str);
 
@@ -28,7 +28,7 @@ impl At {
     }
 }
 
-/// An id of a fixed number of bytes.
+/// A fixed-length ID.
 pub(super) trait WireId: Sized + Copy + PartialEq {
     const LEN: usize;
     fn get(bytes: &[u8]) -> Option<Self>;
@@ -59,7 +59,7 @@ pub(super) fn id<I: WireId>(at: At, bytes: &[u8]) -> Result<I, DecodeError> {
     I::get(bytes).ok_or_else(|| at.invalid())
 }
 
-/// No bytes are none.
+/// Decodes an optional ID. Empty bytes mean `None`.
 pub(super) fn id_or_none<I: WireId>(at: At, bytes: &[u8]) -> Result<Option<I>, DecodeError> {
     if bytes.is_empty() { Ok(None) } else { id(at, bytes).map(Some) }
 }
@@ -68,7 +68,8 @@ pub(super) fn put_or_none<I: WireId>(id: Option<&I>) -> Vec<u8> {
     id.map(WireId::put).unwrap_or_default()
 }
 
-/// A list of ids: one after the other, which at 32 bytes each saves two bytes of tag and length.
+/// Concatenates IDs, which saves the two bytes of tag and length that a repeated field needs per
+/// ID.
 pub(super) fn put_ids<'a, I: WireId + 'a>(ids: impl IntoIterator<Item = &'a I>) -> Vec<u8> {
     ids.into_iter().flat_map(WireId::put).collect()
 }
@@ -77,7 +78,7 @@ pub(super) fn ids<I: WireId>(at: At, bytes: &[u8]) -> Result<Vec<I>, DecodeError
     bytes.chunks(I::LEN).map(|chunk| id(at, chunk)).collect()
 }
 
-/// No bytes are none.
+/// Decodes an optional array. Empty bytes mean `None`.
 pub(super) fn array_or_none<const N: usize>(
     at: At,
     bytes: &[u8],
@@ -93,7 +94,7 @@ pub(super) fn put_nodes<'a>(nodes: impl IntoIterator<Item = &'a NodeId>) -> Vec<
     nodes.into_iter().map(|node| node.get()).collect()
 }
 
-/// Ascending node ids, so that there is one encoding.
+/// Decodes node IDs, which must be strictly ascending so that the encoding is canonical.
 pub(super) fn nodes(at: At, wire: &[u64]) -> Result<BTreeSet<NodeId>, DecodeError> {
     if !wire.is_sorted_by(|a, b| a < b) {
         return Err(at.invalid());
@@ -109,7 +110,7 @@ pub(super) fn present<T>(at: At, value: Option<T>) -> Result<T, DecodeError> {
     value.ok_or_else(|| at.invalid())
 }
 
-/// A closed set of words, each with its number; numbers are never reused and never zero.
+/// An enum that is encoded as a number. Numbers are never zero and never reused.
 pub(super) trait WireWord: Sized {
     fn number(&self) -> u32;
     fn of(number: u32) -> Option<Self>;
@@ -169,7 +170,7 @@ pub(super) struct WireJump {
     by_ms: i64,
     #[prost(bool, tag = "2")]
     elapsed_known: bool,
-    /// Ascending.
+    /// Node IDs in ascending order.
     #[prost(uint64, repeated, tag = "3")]
     nodes: Vec<u64>,
 }
@@ -200,7 +201,7 @@ pub(super) struct WireAuthority {
 pub(super) struct WireProof {
     #[prost(string, tag = "1")]
     source: String,
-    /// 1 proved, 2 unproved, 3 failed.
+    /// 1 complete, 2 incomplete, 3 failed.
     #[prost(uint32, tag = "2")]
     state: u32,
     #[prost(string, tag = "3")]

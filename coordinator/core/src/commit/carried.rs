@@ -1,6 +1,8 @@
-//! Bundles that come in the log entry of their commit (decision 0018). The entry is on a majority of
-//! the voters before it is applied, so its bundles are (invariant B1); nothing that they build on can
-//! go meanwhile, since the head that the commit names is still the head (B2): no lease is needed.
+//! Validates bundles that are stored inline in their commit's log entry (decision 0018).
+//!
+//! The entry is on a quorum of the voters before it is applied, and so are its bundles (invariant
+//! B1). No lease is needed: the commit's parent must still be the head, so the bundles that it
+//! depends on cannot have been deleted (B2).
 
 use proto_types::BundleId;
 
@@ -10,7 +12,7 @@ use crate::refusal::{Field, Limit, Refusal};
 use crate::rows::BundleHome;
 use crate::state::State;
 
-/// The bytes are those of the name, and of nobody's disk yet.
+/// Checks that an inline bundle matches its ID and size, and claims no other copies.
 pub(super) fn check(bundle: &AddedBundle) -> Result<(), Refusal> {
     let carried = &bundle.carried;
     let is_right = carried.is_empty()
@@ -21,7 +23,8 @@ pub(super) fn check(bundle: &AddedBundle) -> Result<(), Refusal> {
     if is_right { Ok(()) } else { Err(Refusal::InvalidField { field: Field::Carried }) }
 }
 
-/// Whether a point may come this way now. Otherwise it is uploaded first, as large ones are.
+/// Checks that the commit may include inline bundles now. Otherwise the agent must upload them
+/// first, as it does for large backups.
 pub(super) fn require_possible(state: &State, command: &CommitPoint) -> Result<(), Refusal> {
     if command.lease.is_some() {
         return Err(Refusal::InvalidField { field: Field::Carried });
@@ -34,8 +37,10 @@ pub(super) fn require_possible(state: &State, command: &CommitPoint) -> Result<(
 }
 
 impl State {
-    /// Whether commits may carry their bundles: not where they belong into the bucket, nor while the
-    /// voters change, since those to come would not have them by the log alone.
+    /// Returns whether commits may include inline bundles.
+    ///
+    /// They may not if bundles are stored in the bucket. They also may not during a voter change,
+    /// because the log alone would not give them to the new voters.
     #[must_use]
     pub fn takes_carried(&self) -> bool {
         self.home().to == BundleHome::Disks && self.change().is_none()

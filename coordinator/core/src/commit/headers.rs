@@ -1,5 +1,7 @@
-//! The signed headers of the bundles a commit adds: signed by the cluster's registered key, and
-//! made for exactly this point (K3). What they say is what the state keeps of the bundles.
+//! Verifies the signed headers of the bundles that a commit adds.
+//!
+//! Each header must be signed by the cluster's registered key and be bound to this exact backup
+//! (K3). The bundle metadata in the state comes from these headers.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +17,7 @@ use crate::refusal::{Field, HeaderField, HeaderProblem, Limit, Refusal, Role};
 use crate::rows::{BundleFacts, BundleRow, Cluster, Fleet, PointRow};
 use crate::state::State;
 
-/// Checks each added bundle and makes its row.
+/// Verifies each added bundle and builds its row.
 pub(super) fn check(
     state: &State,
     fleet: &Fleet,
@@ -67,7 +69,7 @@ fn facts(
     require(header.lineage == cluster.lineage, HeaderField::Lineage)?;
     require(header.sequence == command.sequence, HeaderField::Sequence)?;
     require(header.epoch == command.epoch, HeaderField::Epoch)?;
-    // Not `file_bytes`, which may overflow on what a hostile agent signs.
+    // Avoid `file_bytes`, which can overflow on a header from a malicious agent.
     let file_bytes = header.body_bytes.checked_add(signed.trailer_bytes());
     require(file_bytes == Some(bundle.bytes), HeaderField::Bytes)?;
     let predecessor = match header.kind {
@@ -95,8 +97,10 @@ fn facts(
     })
 }
 
-/// Reads a header as every member does: one with an older program refuses a newer format, and what is
-/// refused is part of the audit log.
+/// Parses a header, rejecting formats above the active feature level.
+///
+/// All replicas must reach the same result: an older release would reject a newer format, and
+/// rejections are part of the audit log.
 fn read(state: &State, bundle: &AddedBundle) -> Result<SignedHeader, HeaderError> {
     let signed = SignedHeader::from_parts(&bundle.header, &bundle.signature)?;
     let format = signed.header().format;
@@ -106,9 +110,10 @@ fn read(state: &State, bundle: &AddedBundle) -> Result<SignedHeader, HeaderError
     Ok(signed)
 }
 
-/// What is kept of wraps that stand in the place of older ones of the same key bundle. They are
-/// sealed to the fleet's recovery key of now, and signed by the cluster: for a key bundle of before
-/// a lost signing key, by the key of then.
+/// Verifies replacement wrapped keys for an existing key bundle, and returns their metadata.
+///
+/// They must be encrypted with the fleet's current recovery key and signed by the cluster. A former
+/// signing key is accepted, because the key bundle may predate the loss of that key.
 pub(crate) fn wraps_facts(
     state: &State,
     fleet: &Fleet,

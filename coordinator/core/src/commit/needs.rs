@@ -1,6 +1,8 @@
-//! What a point with new content needs: the parent's bundles less the dropped ones, with the added
-//! ones. Among them exactly the manifest, its base, one key bundle and its wraps, and the key
-//! bundle opens all of it (B4).
+//! Computes and validates the set of bundles that a changed backup requires.
+//!
+//! The set is the parent's bundles, minus the dropped ones, plus the added ones. Apart from config
+//! bundles, it must contain exactly the manifest, its base, one key bundle and its wrapped keys.
+//! The key bundle must be able to decrypt all of the data (B4).
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -58,7 +60,8 @@ fn combine(
         dropped.push(bundle);
     }
     for bundle in rows.keys() {
-        // A signed header is good for one sequence, so a kept bundle cannot come again.
+        // A signed header is valid for one sequence number, so a stored bundle cannot be added
+        // again.
         if state.bundle(bundle).is_some() {
             return Err(Refusal::BundleRepeated { bundle: *bundle });
         }
@@ -68,7 +71,7 @@ fn combine(
     Ok((needs, dropped))
 }
 
-/// The needed bundles, wherever they are known from.
+/// Looks up the required bundles in both the commit and the state.
 struct View<'a> {
     state: &'a State,
     rows: &'a BTreeMap<BundleId, BundleRow>,
@@ -81,7 +84,7 @@ impl View<'_> {
         row.map(|row| row.facts.as_ref())
     }
 
-    /// What is known of a needed bundle, or that the point lacks it.
+    /// Returns the metadata of a required bundle, or a rejection if the backup lacks it.
     fn needed(&self, bundle: BundleId, role: Role) -> Result<&BundleFacts, Refusal> {
         let missing = Refusal::RoleMissing { role, bundle };
         if !self.needs.contains(&bundle) {
@@ -90,7 +93,7 @@ impl View<'_> {
         self.facts(&bundle).ok_or(missing)
     }
 
-    /// Checks the manifest and gives its base.
+    /// Validates the manifest and returns its base.
     fn manifest(&self, manifest: BundleId) -> Result<Option<BundleId>, Refusal> {
         let facts = self.needed(manifest, Role::Manifest)?;
         if facts.kind != BundleKind::Manifest || !self.rows.contains_key(&manifest) {
@@ -98,7 +101,8 @@ impl View<'_> {
         }
         let Some(base) = facts.base else { return Ok(None) };
         let full = self.needed(base, Role::Base)?;
-        // Bundles of the parent are of this cluster; one from this very commit is no base.
+        // The parent's bundles already belong to this cluster. A manifest from this same commit
+        // cannot be a base.
         let fits = full.kind == BundleKind::Manifest
             && full.base.is_none()
             && !self.rows.contains_key(&base);
@@ -127,7 +131,8 @@ impl View<'_> {
         }
     }
 
-    /// Config bundles are bounded; of every other kind there is only what is `used`.
+    /// Checks that the number of config bundles is within the limit, and that every other bundle is
+    /// in `used`.
     fn nothing_else(&self, used: &[Option<BundleId>]) -> Result<(), Refusal> {
         let mut configs = 0;
         for bundle in self.needs {
@@ -140,7 +145,8 @@ impl View<'_> {
         within(Limit::ConfigBundles, configs, CONFIG_BUNDLES_MAX)
     }
 
-    /// Invariant B4: the key bundle holds every key that the point's blobs are sealed under.
+    /// Enforces invariant B4: the key bundle contains every data key that encrypts the backup's
+    /// blobs.
     fn keys_complete(&self, key_bundle: BundleId) -> Result<(), Refusal> {
         let held = self.facts(&key_bundle).map_or(&[][..], |facts| &facts.dek_ids);
         let sealed_under: BTreeSet<DekId> = self

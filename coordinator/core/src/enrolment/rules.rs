@@ -1,4 +1,4 @@
-//! What tokens, renewals, revocations and approvals do.
+//! Command handlers for enrollment tokens, approvals, certificate renewals and revocations.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -22,11 +22,11 @@ use crate::refusal::{Field, Limit, Refusal};
 use crate::state::State;
 use crate::{clusters, fleet, leases};
 
-/// Generations of a restored fleet begin this much later: what the lost one gave out and revoked
-/// after the snapshot is never given out again.
+/// Amount by which a snapshot restore advances certificate generations. This avoids reusing a
+/// generation that the lost fleet issued and revoked after the snapshot.
 const GENERATION_STEP: u32 = 1_000_000;
 
-/// Makes a token known. One for the same party takes the place of those that are open.
+/// Creates an enrollment token. It replaces any unused token for the same principal.
 pub(crate) fn create(
     state: &mut State,
     context: &mut Context<'_>,
@@ -77,7 +77,7 @@ fn created(token: &EnrolToken) -> Outcome {
     Outcome::EnrolTokenCreated { cluster, expires: token.expires }
 }
 
-/// Ids of new clusters are drawn anew by each try.
+/// Compares grants, ignoring the cluster ID, which each retry generates again.
 fn is_same(there: &EnrolGrant, asked: &EnrolGrant) -> bool {
     match (there, asked) {
         (
@@ -98,7 +98,7 @@ fn is_for_same_party(there: &EnrolGrant, asked: &EnrolGrant) -> bool {
     }
 }
 
-/// The grant, if it can be given.
+/// Validates a grant and returns it in the form that is stored.
 fn checked(state: &State, grant: &EnrolGrant) -> Result<EnrolGrant, Refusal> {
     match grant {
         EnrolGrant::Cluster { cluster, name, labels, again } => {
@@ -127,7 +127,8 @@ fn checked(state: &State, grant: &EnrolGrant) -> Result<EnrolGrant, Refusal> {
                 state.party(&PartyId::Operator(name.clone())).is_some_and(|row| !row.is_revoked());
             match (is_there, again) {
                 (true, false) => Err(Refusal::AlreadyEnrolled { name: name.clone() }),
-                // The first one came with the fleet's files, and no entry says so.
+                // Allow `again` for an unknown name. The first user is created with the fleet's
+                // files and has no row.
                 (true | false, true) | (false, false) => Ok(grant.clone()),
             }
         }
@@ -145,13 +146,13 @@ fn check_new(name: &str, labels: &BTreeMap<String, String>) -> Result<(), Refusa
 }
 
 fn check_operator(name: &str) -> Result<(), Refusal> {
-    // A label of a DNS name, as that of a cluster.
+    // Like a cluster name, a user name must be a DNS label.
     proto_types::check_cluster_name(name)
         .map_err(|_| Refusal::InvalidField { field: Field::OperatorName })
 }
 
-/// Enrols the holder of a token, or has it wait. Asked again with the same key, as when the answer
-/// was lost, it answers the same.
+/// Enrolls the token's holder, or queues the enrollment for approval. A retry with the same key
+/// returns the same outcome, in case the response was lost.
 pub(crate) fn redeem(
     state: &mut State,
     context: &mut Context<'_>,
@@ -205,7 +206,7 @@ const fn cluster_of(party: &PartyId) -> Option<ClusterId> {
     }
 }
 
-/// An agent that comes, of a cluster that is there or is to be.
+/// An enrolling agent of a new or existing cluster.
 struct Newcomer<'a> {
     cluster: ClusterId,
     name: &'a str,
@@ -215,7 +216,7 @@ struct Newcomer<'a> {
 }
 
 impl Newcomer<'_> {
-    /// Registers the cluster; of one that is there, checks that it is the same.
+    /// Registers the cluster, or verifies the signing key if it already exists.
     fn take_in(&self, state: &mut State, context: &mut Context<'_>) -> Result<(), Refusal> {
         if let Some(there) = state.cluster(&self.cluster) {
             return if there.signing_key == self.signing_key {
@@ -235,7 +236,7 @@ impl Newcomer<'_> {
     }
 }
 
-/// Begins a new generation of the party's certificates: all before it are void.
+/// Starts a new certificate generation for the principal, which revokes all earlier ones.
 fn begin(
     state: &mut State,
     now: LogTime,
@@ -302,7 +303,7 @@ fn wait(
     Ok(Outcome::EnrolmentPending { cluster })
 }
 
-/// Approves or rejects an agent that waits. Said again it answers the same.
+/// Approves or rejects a pending agent enrollment. Idempotent.
 pub(crate) fn decide(
     state: &mut State,
     context: &mut Context<'_>,
@@ -332,14 +333,14 @@ pub(crate) fn decide(
     };
     newcomer.take_in(state, context)?;
     state.waiting.remove(&cluster);
-    // It comes for its certificate when it asks the next time.
+    // Give the agent time to collect its certificate with its next request.
     let until = row.enrolled.until.max(context.now.plus_millis(ENROL_APPROVED_MS));
     let enrolled = Enrolled { until, ..row.enrolled };
     begin(state, context.now, PartyId::Agent(cluster), None, enrolled, LogTime::ZERO);
     decided
 }
 
-/// Records that a party gets a new certificate over a valid one.
+/// Records the renewal of a principal's valid certificate.
 pub(crate) fn renew(
     state: &mut State,
     context: &mut Context<'_>,
@@ -369,7 +370,8 @@ pub(crate) fn renew(
     Ok(Outcome::CertificateRecorded { generation })
 }
 
-/// Makes void what a party has. An operator cannot do it to himself, so that one admin remains.
+/// Revokes all certificates of a principal. Users cannot revoke themselves, so at least one admin
+/// remains.
 pub(crate) fn revoke(
     state: &mut State,
     context: &mut Context<'_>,
@@ -379,7 +381,7 @@ pub(crate) fn revoke(
     fleet::require(state)?;
     let party = &command.party;
     match party {
-        // One that must go is removed, which is for ever.
+        // Coordinators are not revoked. They are removed from the fleet, which is permanent.
         PartyId::Coordinator(node) => return Err(Refusal::NodeUnknown { node: *node }),
         PartyId::Agent(cluster) => drop(clusters::require(state, cluster)?.id),
         PartyId::Operator(name) => {
@@ -402,7 +404,7 @@ pub(crate) fn revoke(
     Ok(Outcome::PartyRevoked { was_known })
 }
 
-/// What the party might still enrol with goes.
+/// Deletes the principal's unused enrollment tokens.
 fn withdraw(state: &mut State, party: &PartyId) {
     let gone: Vec<_> = state
         .enrol_tokens
@@ -423,8 +425,8 @@ fn is_for(grant: &EnrolGrant, party: &PartyId) -> bool {
     }
 }
 
-/// Takes over what a snapshot says of agents and operators; coordinators are new. Tokens end with
-/// the fleet that gave them.
+/// Imports the certificate state of agents and users from a snapshot. Coordinators are skipped
+/// because the restored fleet has new ones, and tokens are not restored.
 pub(crate) fn adopt(state: &mut State, theirs: &OrdMap<PartyId, Arc<PartyRow>>) {
     for (party, row) in theirs {
         if matches!(party, PartyId::Coordinator(_)) {
@@ -436,7 +438,7 @@ pub(crate) fn adopt(state: &mut State, theirs: &OrdMap<PartyId, Arc<PartyRow>>) 
         let was_revoked = row.is_revoked();
         row.issued = row.issued.max(ours.issued).saturating_add(GENERATION_STEP);
         if was_revoked {
-            // Nobody has one of these.
+            // Keep the principal revoked: no certificate has this generation.
             row.least = row.issued.saturating_add(1);
         }
         row.enrolled = None;
@@ -444,7 +446,7 @@ pub(crate) fn adopt(state: &mut State, theirs: &OrdMap<PartyId, Arc<PartyRow>>) 
     }
 }
 
-/// The party is gone: what it has is void, and stays so.
+/// Permanently revokes the certificates of a deleted principal.
 pub(crate) fn forget(state: &mut State, party: &PartyId) {
     let before = state.party(party).cloned().unwrap_or_default();
     let least = before.issued.max(before.least).saturating_add(1);

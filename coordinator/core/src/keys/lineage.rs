@@ -1,6 +1,8 @@
-//! A cluster whose agent lost the keys that open its last point begins a new lineage: its next point
-//! is full, under new keys. Signed by the registered signing key that is all; with a new signing key
-//! an operator has to say that it is the cluster's, and until then its points are not proved (K3).
+//! Starts a new key lineage when an agent has lost the keys that decrypt its last backup.
+//!
+//! The next backup is a full backup with new keys. If the registered signing key signs the request,
+//! no approval is needed. A new signing key needs a user's approval, and until then the cluster's
+//! backups are marked incomplete (K3).
 
 use std::sync::Arc;
 
@@ -18,11 +20,12 @@ use crate::topic::Topic;
 use crate::voters::Voters;
 use crate::{clusters, findings, fleet, leases};
 
-/// Signing keys that a cluster may have lost before somebody looks into it.
+/// Maximum number of former signing keys per cluster.
 const FORMER_SIGNERS_MAX: usize = 64;
-/// From this level on a signing key that an operator has replaced needs an operator's word to come back.
+/// From this feature level, returning to a signing key whose replacement was approved needs
+/// approval again.
 const REPLACED_FOR_GOOD: Level = Level::new(4);
-/// Why no point of an unapproved key is proved.
+/// The reason recorded for backups that are signed by an unapproved key.
 const UNAPPROVED: &str = "signed by a new key that no operator has approved";
 
 pub(super) fn begin(
@@ -59,15 +62,15 @@ pub(super) fn begin(
     );
     let same_signer = cluster.signing_key == command.signing_key;
     if !same_signer {
-        // One that nobody approved never was the cluster's, so it is not remembered as such.
+        // An unapproved key was never trusted, so do not record it as a former key.
         if row.unapproved.is_none() {
             row.former.push(cluster.signing_key);
         }
         if row.former.len() > FORMER_SIGNERS_MAX {
             return Err(refused(KeysProblem::TooMany));
         }
-        // Back to the key that nobody gave up yet needs nobody's word. One that an operator has replaced
-        // is as good as stolen; older programs take any that ever was the cluster's.
+        // Returning to the last approved key needs no approval. A key whose replacement was
+        // approved is treated as compromised. Older releases accept any former key.
         let known = if state.level >= REPLACED_FOR_GOOD {
             row.unapproved.is_some() && row.former.last() == Some(&command.signing_key)
         } else {
@@ -75,7 +78,8 @@ pub(super) fn begin(
         };
         row.unapproved = (!known).then_some(context.now);
     }
-    // Everything is checked. What the agent had under way is sealed under keys that are gone.
+    // Validation is complete. Open uploads are ended below, because they are encrypted with the
+    // lost keys.
     let approved = row.unapproved.is_none();
     let mut next = cluster;
     (next.lineage, next.signing_key) = (command.lineage, command.signing_key);
@@ -139,7 +143,7 @@ fn raise(state: &mut State, context: &mut Context<'_>, id: ClusterId, signer: &S
 const REMEDY: &str = "compare the fingerprint with what `strongroom agent keys` prints on the cluster, \
                       then `strongroom cluster approve-lineage`; if nobody lost a key, revoke the agent";
 
-/// What is proved by a point of this cluster: nothing, while its signing key waits for an operator.
+/// Returns `proofs`, marked incomplete if the cluster's signing key is waiting for approval.
 pub(crate) fn proofs(state: &State, cluster: &ClusterId, proofs: Vec<Proof>) -> Vec<Proof> {
     if state.lineage_of(cluster).is_none_or(|row| row.unapproved.is_none()) {
         return proofs;

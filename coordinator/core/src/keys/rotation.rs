@@ -1,6 +1,8 @@
-//! Another recovery key follows the fleet's. What is sealed to the one before is renewed file by
-//! file: a wraps file is the one part of a point that may be replaced (B3), because its key bundle
-//! stays the same.
+//! Recovery key rotation.
+//!
+//! Wrapped keys that are encrypted with the previous recovery key are replaced one file at a time.
+//! They are the only part of a backup that may be replaced (B3), because the key bundle stays the
+//! same.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -72,7 +74,7 @@ pub(super) fn begin(
     next.recovery = command.successor;
     state.fleet = Some(Arc::new(next));
     state.keys.former.push_back(Arc::new(former));
-    // They are shares of the key before.
+    // The attestations refer to shares of the previous key.
     state.keys.attests.clear();
     if authority.is_some() {
         state.authority = authority;
@@ -115,7 +117,7 @@ pub(super) fn replace(
     if lease.cluster != cluster.id {
         return Err(Refusal::LeaseOfAnother { lease: command.lease });
     }
-    // Whoever reads a point now was told the names of its files (B2).
+    // Active readers already have the IDs of the backup's files, so those files must remain (B2).
     let in_use = state.reads.values().any(|lease| old.iter().any(|id| lease.pinned.contains(id)));
     if in_use {
         return Err(refused(KeysProblem::WrapsInUse));
@@ -133,10 +135,10 @@ pub(super) fn replace(
     bucket::find_one_announced(state, Some(command.lease), &command.wraps, &mut row)?;
     let voters = state.durable_on(context.log.voters);
     bucket::require_durable(command.wraps.id, Some(&row), &voters)?;
-    // Everything is checked.
+    // Validation is complete.
     let id = cluster.id;
     leases::end_upload(state, context, command.lease, LeaseEnd::Committed);
-    // They build on a point that is written down anew.
+    // Other uploads are based on a backup that is about to be rewritten.
     leases::supersede_uploads(state, context, &id);
     if let Some(generation) = row.object {
         state.objects.remove(&(generation, command.wraps.id));
@@ -146,8 +148,9 @@ pub(super) fn replace(
     Ok(Outcome::KeysNoted { new: true })
 }
 
-/// Everywhere in the cluster's points the new file stands for the old ones. In all of them, so that
-/// what a point needs still follows from what its parent needs.
+/// Replaces the `old` bundle IDs with `new` in all backups of the cluster.
+///
+/// Updating all of them keeps each backup's required bundles derivable from its parent's.
 fn rename(state: &mut State, cluster: ClusterId, old: &BTreeSet<BundleId>, new: BundleId) {
     let keys: Vec<_> = state
         .points
@@ -176,7 +179,7 @@ fn rename(state: &mut State, cluster: ClusterId, old: &BTreeSet<BundleId>, new: 
         if old.contains(&next.wraps) {
             next.wraps = new;
         }
-        // A point whose wraps alone were replaced before adds and drops the same file now.
+        // A backup that only replaced its wrapped keys would now both add and drop the same file.
         let (added, dropped) = (takes(&next.added), takes(&next.dropped));
         let had = before.contains(&new);
         let has = next.needs.contains(&new);
@@ -214,8 +217,8 @@ pub(super) fn finish(state: &mut State) -> Result<Outcome, Refusal> {
     Ok(Outcome::KeysNoted { new: true })
 }
 
-/// Which of the fleet's recovery keys this is, by the number of those before it; `None`: none that
-/// bundles may be sealed to now.
+/// Returns the generation of a recovery key, which is the number of keys before it. Returns `None`
+/// if new bundles may not be encrypted with this key.
 pub(crate) fn number_of(
     state: &State,
     fleet: &Fleet,
@@ -225,7 +228,8 @@ pub(crate) fn number_of(
     if of(&fleet.recovery) {
         return Some(generation(state));
     }
-    // An agent that does not know of the successor yet goes on, until the rotation is over.
+    // Accept the previous key until the rotation completes, because an agent may not know the new
+    // key yet.
     let last = state.keys.former.last().filter(|former| !former.finished && of(&former.key));
     last.map(|_| generation(state) - 1)
 }
@@ -235,7 +239,8 @@ fn generation(state: &State) -> u32 {
 }
 
 impl State {
-    /// Wraps that are sealed to a former recovery key, with their facts.
+    /// Returns the wrapped keys that are still encrypted with a former recovery key, with their
+    /// metadata.
     pub fn wraps_owed(&self) -> impl Iterator<Item = (&BundleId, &BundleFacts)> {
         let newest = generation(self);
         self.bundles
@@ -246,14 +251,14 @@ impl State {
             .map(|(id, row)| (id, row.facts.as_ref()))
     }
 
-    /// Whether another recovery key follows and not everything is renewed.
+    /// Returns whether a recovery key rotation is in progress.
     #[must_use]
     pub fn is_rotating(&self) -> bool {
         self.keys.former.last().is_some_and(|former| !former.finished)
     }
 
-    /// The key bundles of a cluster whose wraps are sealed to a former recovery key, oldest point
-    /// first, each once, with a point that needs it.
+    /// Returns the cluster's key bundles whose wrapped keys are encrypted with a former recovery
+    /// key. Each appears once, with the oldest backup that needs it, in backup order.
     #[must_use]
     pub fn key_bundles_owed(&self, cluster: &ClusterId) -> Vec<(BundleId, proto_types::Sequence)> {
         let newest = generation(self);

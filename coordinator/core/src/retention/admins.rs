@@ -1,5 +1,7 @@
-//! Whether an admin is the only one, and since when. Where nobody could approve, keeping less takes the
-//! wait alone; who makes himself the only one first waits for that, too.
+//! Determines whether an admin is the fleet's only admin, and since when.
+//!
+//! A sole admin can reduce retention after the delay, without approval. An admin who first removes
+//! the other admins must wait for an additional delay.
 
 use proto_types::LogTime;
 
@@ -8,7 +10,7 @@ use crate::audit::OperatorRole;
 use crate::enrolment::{PartyId, PartyRow};
 use crate::state::State;
 
-/// A party enrols anew, with this role.
+/// Records demotions and the first admin's identity when a principal enrolls again with `role`.
 pub(crate) fn note_role(
     state: &mut State,
     now: LogTime,
@@ -24,21 +26,26 @@ pub(crate) fn note_role(
     }
 }
 
-/// The first admin came with the fleet's files. Either the leader enrolled him by his certificate, or he
-/// has no row before he renews it or is revoked.
+/// Returns whether the row belongs to the first admin, who was created with the fleet's files.
+///
+/// Either the leader enrolled that admin by certificate, or the row was first created by a renewal
+/// or revocation.
 fn is_founder(row: &PartyRow) -> bool {
     row.role.is_none() || row.enrolled.is_some_and(|enrolled| enrolled.token == enrolled.key)
 }
 
-/// Of an operator who never enrolled the role is not known.
+/// Returns whether the user is or could be an admin. The role of a user who never enrolled is
+/// unknown.
 fn may_be_admin(row: &PartyRow) -> bool {
     row.role.is_none_or(|role| role == OperatorRole::Admin)
 }
 
 impl State {
-    /// Since when this admin is the only one; zero where there never was another. `None` where there is
-    /// one, or may be: a fleet whose certificates come from elsewhere does not know who has one, nor does
-    /// one whose first admin has no row.
+    /// Returns the time since which `name` has been the only admin, or zero if there was never
+    /// another.
+    ///
+    /// Returns `None` if another admin exists or might exist. That cannot be ruled out if the fleet
+    /// uses an external CA, or if its first admin has no row.
     pub(crate) fn alone_since(&self, name: &str, now: LogTime) -> Option<LogTime> {
         self.authority()?;
         let mut since = self.retention.demoted;

@@ -1,5 +1,7 @@
-//! Where hours, days, weeks, months and years are cut. A zone comes in the log entry with its offsets:
-//! programs and machines have different tables of zones, and all must remove the same points (R1).
+//! Calendar periods (hours, days, weeks, months and years) in a policy's time zone.
+//!
+//! The log entry includes the zone's UTC offsets. Releases and hosts have different time zone
+//! databases, but all replicas must prune the same backups (R1).
 
 use jiff::Timestamp;
 use jiff::civil::DateTime;
@@ -9,23 +11,25 @@ use proto_types::LogTime;
 use super::keep::Rule;
 use crate::limits::{POLICY_TEXT_BYTES_MAX, ZONE_CHANGES_MAX};
 
-/// Offsets are taken from 2020 to 2100, in seconds since 1970; the first and the last go on beyond.
+/// The range for which offsets are stored, 2020 to 2100, in Unix seconds. The first and last
+/// offsets also apply outside it.
 const YEARS: std::ops::Range<i64> = 1_577_836_800..4_102_444_800;
 
-/// A time zone by its offsets.
+/// A time zone, stored as a table of UTC offsets.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Zone {
     name: String,
-    /// From which second on, and seconds east of Greenwich; ascending, never empty.
+    /// Pairs of start time in Unix seconds and offset in seconds east of UTC. Sorted and never
+    /// empty.
     offsets: Vec<(i64, i32)>,
 }
 
-/// One hour, day, week, month or year. Only whether two are the same means anything.
+/// An hour, day, week, month or year. Values are meaningful only when compared for equality.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) struct Period(i64, i32);
 
 impl Zone {
-    /// The offsets that a zone has.
+    /// Builds the offset table of a time zone.
     #[must_use]
     pub fn of(zone: &TimeZone) -> Self {
         let first = Timestamp::from_second(YEARS.start).unwrap_or_default();
@@ -37,7 +41,7 @@ impl Zone {
         Self { name: zone.iana_name().unwrap_or("UTC").to_owned(), offsets }
     }
 
-    /// One as it was stored; `None` where no zone is like that.
+    /// Creates a zone from its stored form, or returns `None` if that is invalid.
     pub(crate) fn stored(name: String, offsets: Vec<(i64, i32)>) -> Option<Self> {
         let is_zone = name.len() <= POLICY_TEXT_BYTES_MAX
             && (1..=ZONE_CHANGES_MAX).contains(&offsets.len())
@@ -46,7 +50,7 @@ impl Zone {
         is_zone.then_some(Self { name, offsets })
     }
 
-    /// Its name in the IANA database.
+    /// Returns the IANA name.
     #[must_use]
     pub fn name(&self) -> &str {
         &self.name
@@ -61,23 +65,23 @@ impl Zone {
         self.offsets[begun.saturating_sub(1)].1
     }
 
-    /// What clocks there show at that time.
+    /// Converts `time` to local time in this zone.
     pub(super) fn local(&self, time: LogTime) -> DateTime {
         let second = second(time);
         let offset = Offset::from_seconds(self.offset(second)).unwrap_or(Offset::UTC);
         offset.to_datetime(Timestamp::from_second(second).unwrap_or(Timestamp::MAX))
     }
 
-    /// The period of a calendar rule in which that time lies.
+    /// Returns the period of a calendar rule that contains `time`.
     pub(super) fn period(&self, rule: Rule, time: LogTime) -> Period {
         let offset = self.offset(second(time));
         let hour = (second(time) + i64::from(offset)).div_euclid(3600);
         let day = hour.div_euclid(24);
         match rule {
-            // The hour that comes twice in autumn is two hours.
+            // The hour that repeats when DST ends counts as two hours.
             Rule::Last | Rule::Within | Rule::Hourly => Period(hour, offset),
             Rule::Daily => Period(day, 0),
-            // Day 0 was a Thursday, and weeks begin on Monday.
+            // Day 0 was a Thursday, and weeks start on Monday.
             Rule::Weekly => Period((day + 3).div_euclid(7), 0),
             Rule::Monthly => {
                 let local = self.local(time);

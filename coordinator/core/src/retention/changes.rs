@@ -1,6 +1,8 @@
-//! Changes of what is kept: other policies, other labels. One by which no cluster keeps less counts at
-//! once. Any other is an act that waits, since one admin must not delete by a policy what he may not
-//! delete by hand. A newer change takes the place of one that waits: its approval was for something else.
+//! Changes to retention policies and cluster labels.
+//!
+//! A change under which no cluster keeps fewer backups takes effect immediately. Any other becomes
+//! a pending change, so that one admin cannot use a policy to bypass the protection against
+//! deletion. A newer change replaces a pending one, and does not inherit its approval.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -19,29 +21,30 @@ use crate::rows::Cluster;
 use crate::state::State;
 use crate::{clusters, fleet};
 
-/// Labels of a cluster, by their keys.
+/// A cluster's labels, by key.
 pub type Labels = BTreeMap<String, String>;
 
-/// See [`crate::Command::SetPolicies`]. Those that wait already answer with their act.
+/// See [`crate::Command::SetPolicies`]. If equivalent policies are already pending, that change's
+/// ID is returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetPolicies {
-    /// In the place of all that there are.
+    /// Replaces all current policies.
     pub policies: Arc<Policies>,
 }
 
-/// See [`crate::Command::SetLabels`]. What waits already answers with its act.
+/// See [`crate::Command::SetLabels`]. If the same labels are already pending, that change's ID is
+/// returned.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct SetLabels {
-    /// Whose.
     pub cluster: ClusterId,
-    /// Labels that it gets.
+    /// Labels to add or update.
     pub set: Labels,
-    /// Keys of those that it loses.
+    /// Keys of the labels to remove.
     pub remove: BTreeSet<String>,
 }
 
 impl SetLabels {
-    /// What becomes of these labels.
+    /// Returns `labels` with this change applied.
     #[must_use]
     pub fn applied_to(&self, labels: &Labels) -> Labels {
         let left = labels.iter().filter(|(key, _)| !self.remove.contains(*key));
@@ -108,8 +111,10 @@ pub(crate) fn set_labels(
     Ok(Outcome::RetentionSet { act: None, withdrawn })
 }
 
-/// An act ends without being done. What it has kept meanwhile does not go by one admin's word: it stays for
-/// as long as acts wait.
+/// Ends a pending change without executing it.
+///
+/// Backups that the change was keeping stay protected for one more delay, so that a single admin
+/// cannot release them immediately.
 pub(crate) fn withdraw(state: &mut State, context: &mut Context<'_>, act: LogIndex) {
     let keeps_more = |row: &&Arc<DelayedRow>| {
         state.clusters().any(|cluster| {
@@ -127,13 +132,13 @@ pub(crate) fn withdraw(state: &mut State, context: &mut Context<'_>, act: LogInd
     delayed::end(state, context, act);
 }
 
-/// They count from now on.
+/// Activates the policies.
 pub(crate) fn put_policies(state: &mut State, now: LogTime, policies: &Arc<Policies>, by: &str) {
     let in_force = InForce { policies: policies.clone(), by: by.to_owned(), since: now };
     state.retention.in_force = Some(in_force);
 }
 
-/// The cluster has them from now on.
+/// Replaces the cluster's labels.
 pub(crate) fn put_labels(state: &mut State, cluster: &ClusterId, labels: Labels) {
     if let Some(row) = state.clusters.get_mut(cluster) {
         Arc::make_mut(row).labels = labels;
@@ -141,19 +146,19 @@ pub(crate) fn put_labels(state: &mut State, cluster: &ClusterId, labels: Labels)
 }
 
 impl State {
-    /// The policies that count, with who applied them.
+    /// Returns the active policies, with the admin who applied them.
     #[must_use]
     pub const fn in_force(&self) -> Option<&InForce> {
         self.retention.in_force.as_ref()
     }
 
-    /// The policies that count.
+    /// Returns the active policies.
     #[must_use]
     pub fn policies(&self) -> Option<&Policies> {
         self.in_force().map(|in_force| &*in_force.policies)
     }
 
-    /// Whether the fleet is so new that a coordinator may bring in the policies it was founded with.
+    /// Returns whether the fleet is new enough for a coordinator to set its initial policies.
     #[must_use]
     pub fn takes_first_policies(&self) -> bool {
         self.in_force().is_none()
@@ -161,7 +166,7 @@ impl State {
             && self.fleet().is_some_and(|fleet| fleet.generation == 0)
     }
 
-    /// Policies that wait, with their act.
+    /// Returns the pending policies, with the ID of their change.
     #[must_use]
     pub fn policies_waiting(&self) -> Option<(LogIndex, &Policies)> {
         self.acts().find_map(|(act, row)| match &row.what {
@@ -170,7 +175,7 @@ impl State {
         })
     }
 
-    /// Labels of a cluster that wait, with their act.
+    /// Returns a cluster's pending labels, with the ID of their change.
     #[must_use]
     pub fn labels_waiting(&self, of: &ClusterId) -> Option<(LogIndex, &Labels)> {
         self.acts().find_map(|(act, row)| match &row.what {
@@ -179,7 +184,8 @@ impl State {
         })
     }
 
-    /// Whether a cluster would keep less by these policies, with its labels or with those that wait.
+    /// Returns whether a cluster would keep fewer backups under `policies`, with its current or
+    /// pending labels.
     #[must_use]
     pub fn policies_keep_less(&self, policies: &Policies, cluster: &Cluster) -> bool {
         self.all_labels(cluster).any(|labels| {
@@ -187,7 +193,8 @@ impl State {
         })
     }
 
-    /// Whether it would with these labels, by the policies that count or by those that wait.
+    /// Returns whether a cluster would keep fewer backups with `labels`, under the active or
+    /// pending policies.
     #[must_use]
     pub fn labels_keep_less(&self, labels: &Labels, cluster: &Cluster) -> bool {
         self.all_policies().any(|policies| {
@@ -195,7 +202,8 @@ impl State {
         })
     }
 
-    /// Every plan that a cluster has, will have by what waits, or would have had by what did until lately.
+    /// Returns every retention plan that applies to a cluster: the active one, those of pending
+    /// changes and those of recently withdrawn changes.
     pub(super) fn plans<'a>(
         &'a self,
         cluster: &'a Cluster,
@@ -209,7 +217,8 @@ impl State {
         all.chain(lately)
     }
 
-    /// The plan that a cluster would have by this act alone, where it is about that.
+    /// Returns the plan that a cluster would have under this change alone, or `None` if the change
+    /// does not concern its retention.
     fn plan_by<'a>(&'a self, act: &'a DelayedAct, of: &Cluster) -> Option<Plan<'a>> {
         match act {
             DelayedAct::SetPolicies { policies } => Some(Plan::of(Some(policies), &of.labels)),

@@ -1,34 +1,34 @@
-//! How much is kept of a cluster: a number for each rule.
+//! Retention rule types, and the value that a policy sets for each.
 
 use std::fmt;
 
 const MINUTE: u64 = 60;
 const HOUR: u64 = 60 * MINUTE;
 const DAY: u64 = 24 * HOUR;
-/// An agent that follows changes commits a point so often at most, in seconds.
+/// Minimum interval, in seconds, between the backups of an agent in watch mode.
 const POINT_EVERY: u64 = 4;
 
-/// A reason to keep points. Each stands alone: a point stays if any of them wants it.
+/// A type of retention rule. Rules are independent: a backup is kept if any rule selects it.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Rule {
-    /// So many of the newest.
+    /// Keeps the newest N backups.
     Last,
-    /// All of so many seconds before the newest.
+    /// Keeps all backups within N seconds before the newest one.
     Within,
-    /// One of each hour that has any, of so many hours.
+    /// Keeps one backup for each of the last N hours that have a backup.
     Hourly,
-    /// The same of days.
+    /// Like `Hourly`, for days.
     Daily,
-    /// The same of ISO weeks.
+    /// Like `Hourly`, for ISO weeks.
     Weekly,
-    /// The same of months.
+    /// Like `Hourly`, for months.
     Monthly,
-    /// The same of years.
+    /// Like `Hourly`, for years.
     Yearly,
 }
 
 impl Rule {
-    /// All of them, as they are stored.
+    /// All rules, in storage order.
     pub const ALL: [Self; 7] = [
         Self::Last,
         Self::Within,
@@ -38,11 +38,11 @@ impl Rule {
         Self::Monthly,
         Self::Yearly,
     ];
-    /// Those that count periods, the finest first.
+    /// The calendar rules, shortest period first.
     pub const CALENDAR: [Self; 5] =
         [Self::Hourly, Self::Daily, Self::Weekly, Self::Monthly, Self::Yearly];
 
-    /// Its key in a policy file.
+    /// Returns the rule's key in a policy file.
     #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
@@ -56,7 +56,7 @@ impl Rule {
         }
     }
 
-    /// The largest number that it takes.
+    /// Returns the rule's maximum value.
     #[must_use]
     pub const fn most(self) -> u64 {
         match self {
@@ -65,7 +65,7 @@ impl Rule {
         }
     }
 
-    /// A number of this rule as a policy file has it.
+    /// Formats a value of this rule as it is written in a policy file.
     #[must_use]
     pub fn show(self, number: u64) -> String {
         if self != Self::Within {
@@ -78,44 +78,44 @@ impl Rule {
     }
 }
 
-/// A number for each rule; 0 where the rule keeps nothing.
+/// The value of each retention rule. Zero disables a rule.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub struct Keep([u64; Rule::ALL.len()]);
 
 impl Keep {
-    /// The number of a rule.
+    /// Returns the value of a rule.
     #[must_use]
     pub const fn get(&self, rule: Rule) -> u64 {
         self.0[rule as usize]
     }
 
-    /// The same with another number for one rule.
+    /// Returns a copy with one rule's value replaced.
     #[must_use]
     pub const fn with(mut self, rule: Rule, number: u64) -> Self {
         self.0[rule as usize] = number;
         self
     }
 
-    /// The rules that keep something, with their numbers.
+    /// Returns the enabled rules with their values.
     pub fn rules(&self) -> impl Iterator<Item = (Rule, u64)> + use<> {
         Rule::ALL.into_iter().zip(self.0).filter(|(_, number)| *number > 0)
     }
 
-    /// Both promises at once: the larger number of each rule.
+    /// Combines two rule sets by taking the larger value of each rule.
     #[must_use]
     pub fn plus(self, other: Self) -> Self {
         other.rules().fold(self, |sum, (rule, number)| sum.with(rule, number.max(sum.get(rule))))
     }
 
-    /// Whether it goes by time at all. By numbers alone, an agent in the wrong hands could push out
-    /// every point with new ones.
+    /// Returns whether any rule is time-based. With only a count, a compromised agent could
+    /// displace every backup by committing new ones.
     #[must_use]
     pub fn goes_by_time(&self) -> bool {
         self.rules().any(|(rule, _)| rule != Rule::Last)
     }
 
-    /// The most points that its rules keep of a cluster that changes all the time. Beside them stay
-    /// those that always do.
+    /// Returns the maximum number of backups that these rules keep for a constantly changing
+    /// cluster, excluding protected backups.
     #[must_use]
     pub fn points_most(&self) -> u64 {
         let newest = self.get(Rule::Last).max(self.get(Rule::Within) / POINT_EVERY + 1);
@@ -123,7 +123,7 @@ impl Keep {
     }
 }
 
-/// As a policy file has it, without the braces.
+/// Formats the rules as they are written in a policy file, without the braces.
 impl fmt::Display for Keep {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let rules = self.rules().map(|(rule, n)| format!("{}: {}", rule.as_str(), rule.show(n)));

@@ -1,5 +1,7 @@
-//! Policies are promises, and promises add up: a cluster keeps the most that any policy which names it
-//! says. One that none names keeps everything.
+//! Retention policies and their label selectors.
+//!
+//! Policies are additive: for each rule, a cluster gets the largest value among the policies that
+//! select it. A cluster that no policy selects keeps all backups.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -9,54 +11,54 @@ use super::keep::{Keep, Rule};
 use crate::findings::is_word;
 use crate::limits::{POLICIES_MAX, POLICY_TEXT_BYTES_MAX, SELECTOR_BYTES_MAX};
 
-/// All policies of a fleet: what one file says.
+/// All retention policies of a fleet, as defined by one policy file.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policies {
-    /// Name of the file, for people.
+    /// The file name, for display.
     pub file: String,
-    /// Where periods are cut.
+    /// The time zone that defines the calendar periods.
     pub zone: Zone,
-    /// Their order means nothing.
+    /// The policies. Their order is not significant.
     pub list: Vec<Policy>,
 }
 
-/// What is promised to some clusters.
+/// Retention rules for a set of clusters.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Policy {
-    /// Unique among them.
+    /// The policy's unique name.
     pub name: String,
-    /// To which.
+    /// Selects the clusters to which the policy applies.
     pub clusters: Selector,
-    /// What.
+    /// The retention rules.
     pub keep: Keep,
-    /// The line of the file in which each rule stands, in the order of [`Rule::ALL`].
+    /// The file line of each rule, in the order of [`Rule::ALL`].
     pub lines: [u32; Rule::ALL.len()],
 }
 
-/// Clusters by their labels: those for which every term holds.
+/// A label selector. It matches the clusters that satisfy every term.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub struct Selector(pub BTreeMap<String, Term>);
 
-/// What a selector says of one label.
+/// A selector's requirement for one label.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Term {
-    /// The label has one of these values.
+    /// The label must have one of these values.
     pub values: BTreeSet<String>,
-    /// The other way round: it has none of them, or is not there.
+    /// Inverts the requirement: the label must be absent or have none of the values.
     pub is_negated: bool,
 }
 
-/// What is kept of one cluster.
+/// The effective retention of one cluster.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Plan<'a> {
-    /// No policy names it.
+    /// No policy selects the cluster, so all backups are kept.
     Everything,
-    /// What these rules want, in this zone.
+    /// The combined rules, with their time zone.
     Rules(Keep, &'a Zone),
 }
 
 impl Selector {
-    /// Whether it names a cluster with these labels.
+    /// Returns whether the selector matches `labels`.
     #[must_use]
     pub fn names(&self, labels: &Labels) -> bool {
         self.0.iter().all(|(key, term)| {
@@ -64,7 +66,7 @@ impl Selector {
         })
     }
 
-    /// What it takes of a log entry, at most.
+    /// Returns an upper bound on the selector's encoded size.
     #[must_use]
     pub fn bytes(&self) -> usize {
         let values = |term: &Term| term.values.iter().map(|value| value.len() + 3).sum::<usize>();
@@ -73,12 +75,13 @@ impl Selector {
 }
 
 impl Policies {
-    /// Those that name a cluster with these labels.
+    /// Returns the policies that select a cluster with these labels.
     pub fn naming<'a>(&'a self, labels: &'a Labels) -> impl Iterator<Item = &'a Policy> {
         self.list.iter().filter(|policy| policy.clusters.names(labels))
     }
 
-    /// Whether both promise the same, wherever it stands in their files.
+    /// Returns whether both sets define the same policies, ignoring order, file name and line
+    /// numbers.
     #[must_use]
     pub fn say_the_same(&self, other: &Self) -> bool {
         let has = |policy: &Policy| {
@@ -91,7 +94,7 @@ impl Policies {
         self.zone == other.zone && self.list.len() == other.list.len() && self.list.iter().all(has)
     }
 
-    /// Whether they are within all bounds.
+    /// Returns whether the policies are valid and within all limits.
     #[must_use]
     pub fn are_valid(&self) -> bool {
         let names: BTreeSet<&str> = self.list.iter().map(|policy| &*policy.name).collect();
@@ -109,7 +112,7 @@ impl Policies {
 }
 
 impl<'a> Plan<'a> {
-    /// What a cluster with these labels is promised.
+    /// Computes the effective retention of a cluster with these labels.
     #[must_use]
     pub fn of(policies: Option<&'a Policies>, labels: &Labels) -> Self {
         let sum = |policies: &'a Policies| {
@@ -119,7 +122,7 @@ impl<'a> Plan<'a> {
         policies.and_then(sum).unwrap_or(Self::Everything)
     }
 
-    /// Whether a point that the other one keeps could go by this one, now or ever.
+    /// Returns whether this plan could ever prune a backup that `other` keeps.
     #[must_use]
     pub fn keeps_less_than(&self, other: &Self) -> bool {
         match (self, other) {

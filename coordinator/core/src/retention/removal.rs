@@ -1,5 +1,7 @@
-//! Points go. The leader names those that it found no reason for; whether they still have none is
-//! decided here, in the order of the log (B2). What only they needed is needed no more.
+//! Prunes backups and releases the bundles that only they need.
+//!
+//! The leader proposes the backups that no rule keeps. The rules are evaluated again in log order
+//! when the entry is applied (B2).
 
 use std::fmt;
 
@@ -17,21 +19,19 @@ use crate::rows::{Cluster, PointRow};
 use crate::state::State;
 use crate::{clusters, removal, time};
 
-/// Each entry has all points of its cluster judged anew. While new ones keep coming, it waits until it
-/// removes one for so many that it judges.
+/// Batches pruning, because each prune entry evaluates all backups of its cluster. While new
+/// backups keep arriving, the leader waits until it can prune one backup per this many evaluated.
 const JUDGED_PER_REMOVED: usize = 256;
 
-/// Numbers of points that follow each other.
+/// An inclusive range of sequence numbers.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Run {
-    /// The smallest.
     pub first: Sequence,
-    /// The largest.
     pub last: Sequence,
 }
 
 impl Run {
-    /// The fewest runs of these numbers, which ascend.
+    /// Merges ascending sequence numbers into as few ranges as possible.
     pub fn join(numbers: impl Iterator<Item = Sequence>) -> Vec<Self> {
         let mut runs: Vec<Self> = Vec::new();
         for number in numbers {
@@ -43,7 +43,7 @@ impl Run {
         runs
     }
 
-    /// Whether one of `runs`, which ascend, contains the number.
+    /// Returns whether one of the sorted `runs` contains `number`.
     pub(super) fn any_contains(runs: &[Self], number: Sequence) -> bool {
         let run = runs.get(runs.partition_point(|run| run.last < number));
         run.is_some_and(|run| (run.first..=run.last).contains(&number))
@@ -59,13 +59,12 @@ impl fmt::Display for Run {
     }
 }
 
-/// See [`crate::Command::RemovePoints`]. Those that are gone already, or have a reason to stay, are passed
-/// over.
+/// See [`crate::Command::RemovePoints`]. Backups that are already gone or that a rule keeps are
+/// skipped.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct RemovePoints {
-    /// Whose.
     pub cluster: ClusterId,
-    /// Which.
+    /// The backups to prune.
     pub runs: Vec<Run>,
     /// The backups whose bundles the leader has read back and checked, ascending. From
     /// [`PROTECTION_LEVEL`] on, nothing is pruned unless these alone satisfy the policy.
@@ -93,7 +92,7 @@ pub(crate) fn remove(
     let needed = needed_by(going.iter().filter_map(|number| state.point(&cluster.id, *number)));
     for sequence in &going {
         state.points.remove(&(command.cluster, *sequence));
-        // One that is over.
+        // Remove the expired hold, if there is one.
         state.holds.remove(&(command.cluster, *sequence));
     }
     for (bundle, points) in needed {
@@ -110,9 +109,11 @@ pub(crate) fn remove(
 }
 
 impl State {
-    /// What the leader has to propose for a cluster: the oldest points that go, as many as one entry
-    /// takes. A point is left alone until the one after it is `grace_ms` old: an agent holds the point
-    /// before a loss only when it has seen the loss.
+    /// Returns the next prune command for a cluster, with as many of the oldest prunable backups as
+    /// fit in one entry.
+    ///
+    /// A backup is not pruned until its successor is `grace_ms` old, because an agent can hold the
+    /// last good backup only after it has detected a loss.
     ///
     /// The leader must read back the backups in `verified` before it proposes the command.
     #[must_use]
@@ -128,7 +129,7 @@ impl State {
         let is_old = |point: &&PointRow| now.millis_since(point.committed) >= grace_ms;
         let settled = self.points(&cluster.id).rev().find(is_old)?;
         let below = settled.sequence;
-        // An agent that is back has as long to renew what it held.
+        // An agent that reconnects gets the same grace period to renew its holds.
         let is_let_go = |number: &Sequence| {
             !self.holds.get(&(cluster.id, *number)).is_some_and(|h| h.outlasts(settled.committed))
         };

@@ -1,5 +1,7 @@
-//! The rules: which of a cluster's points a plan wants, and why. A function of the points' times and
-//! proofs alone. What time it is now plays no part, so a cluster that is off loses nothing.
+//! Evaluates retention rules to determine which backups of a cluster are kept, and why.
+//!
+//! The result depends only on the backups' commit times and statuses. The current time is not an
+//! input, so an offline cluster does not lose backups.
 
 use std::collections::BTreeSet;
 
@@ -9,12 +11,12 @@ use super::calendar::Zone;
 use super::keep::{Keep, Rule};
 use crate::rows::{PointRow, Proof, ProofState, ReadPurpose};
 
-/// What the rules know of a point.
+/// The properties of a backup that the rules evaluate.
 #[derive(Debug, Clone, Copy)]
 pub struct Candidate<'a> {
-    /// Log time of its commit.
+    /// Log time of the commit.
     pub committed: LogTime,
-    /// Of its sources.
+    /// The status of each source.
     pub proofs: &'a [Proof],
 }
 
@@ -24,44 +26,45 @@ impl<'a> From<&'a PointRow> for Candidate<'a> {
     }
 }
 
-/// Why a point stays.
+/// A reason to keep a backup.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Reason<'a> {
-    /// No point is newer.
+    /// It is the newest backup.
     Newest,
-    /// No newer one has this source proved.
+    /// It is the newest backup in which this source is complete.
     LastProved(&'a str),
-    /// No newer one has all its sources proved, though each is in some.
+    /// It is the newest backup in which all sources are complete, although each source is complete
+    /// in some newer backup.
     LastWhole,
-    /// This rule wants it.
+    /// This rule selects it.
     Rule(Rule),
-    /// It is the oldest, and this rule has places left.
+    /// It is the oldest of the best backups, and this rule has unused slots.
     Oldest(Rule),
-    /// It is held until then.
+    /// It is held until this time.
     Held(LogTime),
-    /// Its agent held it, and has been silent since.
+    /// Its agent's hold has expired, but the agent has not reported since.
     Unrenewed,
     /// An open finding of this kind holds it.
     Finding(&'a str),
     /// It is the largest recent backup of a cluster that has shrunk.
     BeforeShrinking,
-    /// Somebody reads it.
+    /// It is being read.
     Read(ReadPurpose),
-    /// The rules would want it in the place of a point that lacks bundles.
+    /// The rules would select it in place of a backup that has missing bundles.
     StandsIn,
-    /// Every point of its cluster lacks bundles.
+    /// Every backup of the cluster has missing bundles.
     NoneWhole,
-    /// A change that waits, or did until lately, would keep it.
+    /// A pending or recently withdrawn change would keep it.
     Awaited,
-    /// No policy names its cluster.
+    /// No policy selects its cluster.
     NoPolicy,
     /// Time is frozen.
     Frozen,
-    /// The fleet was restored, and nobody has said yet that all is well.
+    /// The fleet was restored from a snapshot, and the `restored` finding is still open.
     Restored,
 }
 
-/// How good a point is: as the worst of its sources.
+/// The overall status of a backup, which is the worst status of its sources.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(super) enum Grade {
     Failed,
@@ -80,8 +83,8 @@ impl Grade {
     }
 }
 
-/// Tells `note` every reason why one of these points stays, with its place among them. They are of one
-/// cluster, oldest first.
+/// Calls `note` with a backup's index for each reason to keep that backup. `points` must belong to
+/// one cluster, oldest first.
 pub fn stay<'a>(
     points: &[Candidate<'a>],
     keep: Keep,
@@ -99,7 +102,7 @@ pub fn stay<'a>(
             }
         }
     }
-    // Newer ones may each have another source proved; only this one is whole.
+    // Newer backups may each have a different complete source, while only this one has them all.
     let whole = newest_first().find(|(_, point)| Grade::of(point.proofs) == Grade::Proved);
     let is_passed = |(at, point): &(usize, &Candidate<'_>)| {
         let is_proved = |proof: &Proof| proof.state == ProofState::Proved;
@@ -128,7 +131,7 @@ pub fn stay<'a>(
             let period = |point: &Candidate<'_>| zone.period(rule, point.committed);
             let this = period(&points[end - 1]);
             let begin = points[..end].iter().rposition(|p| period(p) != this).map_or(0, |n| n + 1);
-            // Of several that are as good, this is the last.
+            // If several backups have the best status, `max_by_key` returns the newest.
             note((begin..end).max_by_key(grade).unwrap_or(begin), Reason::Rule(rule));
             (places, end) = (places - 1, begin);
         }

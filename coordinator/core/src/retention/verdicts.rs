@@ -1,4 +1,5 @@
-//! What becomes of each point of a cluster: the rules, and all else in the state that keeps a point.
+//! Decides for each backup of a cluster whether it is kept or pruned, from the retention rules and
+//! from holds, leases and other protections.
 
 use std::collections::BTreeMap;
 
@@ -12,24 +13,25 @@ use super::rules::{Candidate, Reason, stay};
 use crate::rows::{Cluster, PointRow};
 use crate::state::State;
 
-/// The points of one cluster, with why each stays. One without a reason goes.
+/// The backups of one cluster, with the reasons to keep each. A backup without a reason is pruned.
 #[derive(Debug)]
 pub struct Verdicts<'a> {
     state: &'a State,
     pub(super) plan: Plan<'a>,
-    /// Oldest first.
+    /// The backups, oldest first.
     pub(super) points: Vec<&'a PointRow>,
-    /// For each of them.
+    /// The reasons for each entry of `points`.
     pub(super) reasons: Vec<Vec<Reason<'a>>>,
 }
 
 impl State {
-    /// What stays of a cluster as the fleet is now.
+    /// Evaluates a cluster's retention in the current state.
     #[must_use]
     pub fn verdicts<'a>(&'a self, cluster: &'a Cluster, now: LogTime) -> Verdicts<'a> {
         let plan = Plan::of(self.policies(), &cluster.labels);
         let mut verdicts = self.verdicts_by(cluster, plan, now);
-        // What keeps more counts at once, also as a part of a change that has to wait.
+        // A rule that keeps more backups takes effect immediately, even if it is part of a pending
+        // change.
         for awaited in self.plans(cluster, now).filter(|awaited| plan.keeps_less_than(awaited)) {
             let other = self.verdicts_by(cluster, awaited, now);
             verdicts.keep_also(Reason::Awaited, |at| !other.reasons[at].is_empty());
@@ -37,14 +39,15 @@ impl State {
         if self.time_is_frozen() {
             verdicts.keep_also(Reason::Frozen, |_| true);
         }
-        // Somebody may have restored an old snapshot for a point whose hold is long over.
+        // The user may have restored an old snapshot to recover a backup whose hold expired long
+        // ago.
         if self.restored_at().is_some() {
             verdicts.keep_also(Reason::Restored, |_| true);
         }
         verdicts
     }
 
-    /// What would stay of it by this plan, while time flows.
+    /// Evaluates a cluster's retention under `plan`, assuming that time is not frozen.
     #[must_use]
     pub fn verdicts_by<'a>(
         &'a self,
@@ -68,7 +71,8 @@ impl State {
             });
         let reads = self.reads.values().filter(|lease| lease.cluster == cluster.id);
         let reads = reads.map(|lease| (lease.sequence, Reason::Read(lease.purpose)));
-        // An upload builds on the newest point, or is ended.
+        // Uploads need no reason of their own: each is based on the newest backup, or has been
+        // ended.
         for (sequence, reason) in holds.chain(reads) {
             if let Ok(at) = verdicts.points.binary_search_by_key(&sequence, |point| point.sequence)
                 && !verdicts.reasons[at].contains(&reason)
@@ -103,7 +107,8 @@ impl<'a> Verdicts<'a> {
     fn follow(&mut self, keep: Keep, zone: &Zone) {
         let all: Vec<_> = self.points.iter().map(|point| Candidate::from(*point)).collect();
         stay(&all, keep, zone, &mut |at, reason| self.reasons[at].push(reason));
-        // A point that cannot be restored pushes out none that can. It stays, too: bundles come back.
+        // A damaged backup must not displace a restorable one. It is also kept, because its bundles
+        // may be recovered.
         if self.lacking(self.staying()).contains(&true) {
             let lacking = self.lacking(self.points.iter().copied());
             let places: Vec<usize> = (0..all.len()).filter(|at| !lacking[*at]).collect();
@@ -111,14 +116,14 @@ impl<'a> Verdicts<'a> {
             let mut wanted = vec![false; all.len()];
             stay(&whole, keep, zone, &mut |at, _| wanted[places[at]] = true);
             self.keep_also(Reason::StandsIn, |at| wanted[at]);
-            // Nobody knows of which the bundles come back.
+            // Keep all backups, because it is unknown whose bundles will be recovered.
             self.keep_also(Reason::NoneWhole, |_| whole.is_empty());
         }
     }
 
-    /// Of each of these points, whether it needs a bundle that is nowhere.
+    /// Returns, for each backup, whether it requires a bundle that has no known copy.
     pub(super) fn lacking(&self, points: impl Iterator<Item = &'a PointRow>) -> Vec<bool> {
-        // Neighbours need nearly the same, and to look a bundle up costs far more than to compare it.
+        // Consecutive backups share most bundles, and a comparison is much cheaper than a lookup.
         let (mut before, mut now): (Vec<(&BundleId, bool)>, _) = (Vec::new(), Vec::new());
         let lacks = |point: &'a PointRow| {
             let mut known = before.iter().peekable();
@@ -134,7 +139,7 @@ impl<'a> Verdicts<'a> {
         points.map(lacks).collect()
     }
 
-    /// Gives the reason to those that have none.
+    /// Adds `reason` to the selected backups that have no other reason.
     fn keep_also(&mut self, reason: Reason<'a>, is_wanted: impl Fn(usize) -> bool) {
         for (at, reasons) in self.reasons.iter_mut().enumerate() {
             if reasons.is_empty() && is_wanted(at) {
@@ -143,7 +148,7 @@ impl<'a> Verdicts<'a> {
         }
     }
 
-    /// All points, oldest first, with why they stay.
+    /// Returns all backups, oldest first, with the reasons to keep them.
     pub fn all(&self) -> impl DoubleEndedIterator<Item = (&'a PointRow, &[Reason<'a>])> {
         self.points.iter().copied().zip(self.reasons.iter().map(Vec::as_slice))
     }
@@ -152,18 +157,18 @@ impl<'a> Verdicts<'a> {
         self.all().filter(|(_, reasons)| !reasons.is_empty()).map(|(point, _)| point)
     }
 
-    /// The points that go, oldest first.
+    /// Returns the backups to prune, oldest first.
     pub fn going(&self) -> impl Iterator<Item = &'a PointRow> {
         self.all().filter(|(_, reasons)| reasons.is_empty()).map(|(point, _)| point)
     }
 
-    /// The same by their numbers.
+    /// Returns the sequence number ranges of the backups to prune.
     #[must_use]
     pub fn runs(&self) -> Vec<Run> {
         Run::join(self.going().map(|point| point.sequence))
     }
 
-    /// The bundles that only points need which go: how many, and their bytes.
+    /// Returns the number and total size of the bundles that pruning would free.
     #[must_use]
     pub fn freed(&self) -> (u64, u64) {
         let rows = needed_by(self.going())
@@ -173,7 +178,7 @@ impl<'a> Verdicts<'a> {
     }
 }
 
-/// How many of these points need each bundle.
+/// Counts how many of `points` require each bundle.
 pub(super) fn needed_by<'a>(points: impl Iterator<Item = &'a PointRow>) -> BTreeMap<BundleId, u64> {
     let mut needed = BTreeMap::new();
     for bundle in points.flat_map(|point| &point.needs) {

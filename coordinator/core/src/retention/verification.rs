@@ -1,4 +1,5 @@
-//! Lets backups be pruned only when the backups that were read back satisfy the policy alone.
+//! Allows pruning only if the backups that were read back and verified satisfy the policy on their
+//! own.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ use crate::rows::PointRow;
 use crate::state::State;
 
 impl Verdicts<'_> {
-    /// The backups to read back before any other is pruned: all that are kept.
+    /// Returns the kept backups, which must be read back before any other backup is pruned.
     pub(super) fn to_verify(&self) -> Vec<Run> {
         let mut runs: Vec<Run> = Vec::new();
         let mut follows_kept = false;

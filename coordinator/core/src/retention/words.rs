@@ -1,4 +1,5 @@
-//! Why a point stays or goes, for people. Times are those of the policy's zone.
+//! Human-readable explanations of why a backup is kept or pruned. Times are shown in the policy's
+//! time zone.
 
 use std::collections::BTreeMap;
 
@@ -12,7 +13,7 @@ use super::verdicts::Verdicts;
 use crate::rows::PointRow;
 
 impl<'a> Verdicts<'a> {
-    /// All points, oldest first: whether each stays, and why or why not.
+    /// Returns all backups, oldest first, with whether each is kept and the explanations.
     #[must_use]
     pub fn in_words(&self) -> Vec<(&'a PointRow, bool, Vec<String>)> {
         let utc = Zone::of(&jiff::tz::TimeZone::UTC);
@@ -38,7 +39,7 @@ impl<'a> Verdicts<'a> {
 struct Speaker<'a> {
     keep: Keep,
     zone: &'a Zone,
-    /// The point that each rule wants of each period.
+    /// The backup that each rule selects for each period.
     chosen: BTreeMap<(Rule, Period), &'a PointRow>,
 }
 

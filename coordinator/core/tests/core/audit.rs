@@ -1,5 +1,5 @@
-//! The audit log: which act is recorded with what, how entries hang together, and that nobody who is
-//! refused can fill it.
+//! Tests the audit log: the recorded actions and subjects, the hash chain, and the aggregation that
+//! prevents rejected clients from flooding it.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -36,10 +36,10 @@ fn machine() -> Sender {
     Sender { certificate: None, ..via(Actor::Coordinator(NodeId::new(1))) }
 }
 
-/// Who sends what, and the act and subject that are recorded.
+/// A sender, a command, and the expected audit action and subject.
 type Step = (Sender, Command, Option<(&'static str, Subject)>);
 
-/// A fleet of level 2 with cluster 1, and nothing in its audit log.
+/// Returns a fleet at feature level 2, with cluster 1 and an empty audit log.
 fn world() -> World {
     let mut world = World::new();
     world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(2) }));
@@ -52,7 +52,7 @@ fn send(world: &mut World, sender: &Sender, command: Command) -> Applied {
     world.apply(&request)
 }
 
-/// The entries that are state.
+/// Returns the audit entries that are in the state.
 fn entries(state: &State) -> Vec<AuditEntry> {
     let mut at = state.audit().base();
     let tail = state.audit().tail();
@@ -83,7 +83,7 @@ fn accepted(act: &str) -> Command {
     }))
 }
 
-/// For the frozen bytes.
+/// Returns sample requests for the golden file tests.
 pub(crate) fn requests() -> Vec<(String, Request)> {
     let senders = [
         ("operator", operator("ann")),
@@ -109,7 +109,7 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         .collect()
 }
 
-/// One with an audit log in the middle of its second segment, and refusals that are being counted.
+/// Returns a state whose audit log is in its second segment and has aggregated rejections.
 pub(crate) fn state() -> State {
     let mut world = world();
     for _ in 0..AUDIT_SEGMENT_ENTRIES {
@@ -140,7 +140,7 @@ fn audit_says_who_did_what_when_and_where_in_the_log() {
         count: 1,
     };
     assert_eq!(entries(&world.state), std::slice::from_ref(&expected));
-    // The same name for another cluster is refused, and says so.
+    // Reusing the name for another cluster is rejected, and the rejection is recorded.
     let Command::RegisterCluster(mut other) = register(3) else { unreachable!() };
     other.name = "c2".to_owned();
     send(&mut world, &operator("eve"), Command::RegisterCluster(other));
@@ -199,14 +199,14 @@ fn audit_of_acts_names_their_subject_and_leaves_bookkeeping_out() {
             Some(("open-read-lease", point.with_text("restore"))),
         ),
         (agent(1), raise("store"), None),
-        // There was none: nothing was done.
+        // Clearing a finding that does not exist is not recorded.
         (agent(1), clear("other"), None),
         (
             operator("ann"),
             clear("store"),
             Some(("clear-finding", of.with_text("key-missing store"))),
         ),
-        // By itself a coordinator keeps its books.
+        // A coordinator's own bookkeeping is not recorded.
         (machine(), clear("store"), None),
         (
             machine(),
@@ -247,7 +247,7 @@ fn audit_of_a_forced_recovery_names_the_node_and_nobodys_certificate() {
         members: nodes(&[1, 2, 3]),
         committed: LogIndex::new(3),
     }));
-    // Whatever the level: nobody else reads that log.
+    // Forced recovery works at any feature level, because no other node reads that log.
     assert_eq!(world.state.level(), Level::new(1));
     send(&mut world, &console, command);
     let entry = last(&world);
@@ -255,8 +255,8 @@ fn audit_of_a_forced_recovery_names_the_node_and_nobodys_certificate() {
     assert_eq!(entry.subject, Subject::node(NodeId::new(1)));
 }
 
-/// Every command has its word and is of one kind: a new one does not compile until that is decided,
-/// and does not pass until it is written here.
+/// Pins each command's action name and recording condition. A new command does not compile until
+/// these are defined, and fails this test until it is listed here.
 #[test]
 fn audit_table_of_acts_is_total_and_frozen() {
     let mut found: BTreeMap<&str, (&str, &str)> = BTreeMap::new();
@@ -368,7 +368,7 @@ fn audit_of_a_repeat_is_one_entry_and_of_a_lost_session_a_refusal() {
     assert_eq!(ask(1).len(), 1, "a repeat is answered from memory");
     let entries = ask(0);
     assert_eq!((entries.len(), &*entries[1].refusal), (2, "INVALID_ARGUMENT"));
-    // A refusal that is kept is not refused again either.
+    // A cached rejection is not recorded again either.
     let mut world = crate::audit::world();
     for _ in 0..2 {
         let request = Request {
@@ -393,7 +393,7 @@ fn audit_of_a_repeat_is_one_entry_and_of_a_lost_session_a_refusal() {
 fn audit_of_a_flood_is_one_entry_a_minute_with_how_many() {
     let mut world = world();
     let start = world.now_ms;
-    // From two coordinators, in one batch and singly; an act of another party among them.
+    // Send batched rejections through two coordinators, then one from another principal.
     for step in 0..600_u64 {
         world.now_ms = start + step * 500;
         let sender = Sender { via: NodeId::new(1 + step % 2), ..agent(1) };
@@ -406,11 +406,13 @@ fn audit_of_a_flood_is_one_entry_a_minute_with_how_many() {
         .filter(|entry| entry.sender.actor == agent(1).actor)
         .map(|entry| entry.count)
         .collect();
-    // Five minutes: the first at once, then what came in each minute.
+    // Over five minutes, the first rejection is written immediately, followed by one aggregate per
+    // minute.
     assert_eq!(of_one, [10, 1190, 1200, 1200, 1200]);
     let counted = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
     assert!(counted == world.state, "what is counted is kept");
-    // Silence: what was left is written once log time moves, and then it is forgotten.
+    // After the flood, the remainder is written once log time advances, and then the aggregate is
+    // removed.
     world.now_ms += AUDIT_REFUSAL_MS;
     world.ok(Command::ConfirmTime(ConfirmTime));
     let entry = last(&world);
@@ -422,7 +424,7 @@ fn audit_of_a_flood_is_one_entry_a_minute_with_how_many() {
     assert_eq!(world.state.audit().head(), head);
     send(&mut world, &agent(1), refusal("get-status", "PERMISSION_DENIED", 1));
     assert_eq!(last(&world).count, 1, "a new one is written at once");
-    // A refusal by `apply` is bounded like one before it.
+    // Rejections from `apply` are aggregated like those from before it.
     for _ in 0..100 {
         let stale = open_upload(1, world.epoch(1).next(), crate::scenario::lease(9), seq(0));
         send(&mut world, &agent(1), stale);
@@ -484,7 +486,7 @@ fn audit_takes_no_act_without_a_sender_nor_words_of_anybodys() {
     let applied = world.run(accepted("get-status"));
     assert!(applied.outcome.refusal().is_some(), "nobody did it");
     assert_eq!(world.state.audit().head().number, 0);
-    // Texts of commands are cut and made plain, never refused for the log's sake.
+    // Subject text from commands is truncated and sanitized. It never causes a rejection.
     let text = Subject::text(&format!("a\n{}", "\u{e9}".repeat(300))).text;
     assert!(text.starts_with("a \u{e9}") && text.len() <= 200 && text.len() > 197);
     let mut empty = World::empty();
@@ -495,7 +497,8 @@ fn audit_takes_no_act_without_a_sender_nor_words_of_anybodys() {
     assert_eq!((&*last(&empty).act, last(&empty).number), ("init-fleet", 1));
 }
 
-/// The largest entry there can be is far below what a reader takes, and below a log entry.
+/// The largest possible entry is within the limit that readers accept, and smaller than a Raft
+/// entry.
 #[test]
 fn audit_entries_are_bounded() {
     let entry = AuditEntry {
@@ -523,7 +526,7 @@ fn audit_entries_are_bounded() {
     assert!(codec::decode_audit_entry(&bytes[1..]).is_err());
 }
 
-/// A world one entry before its first segment is closed.
+/// Returns a world in which the next audit entry closes the first segment.
 fn before_the_first_segment() -> World {
     let mut world = world();
     for _ in 1..AUDIT_SEGMENT_ENTRIES {
@@ -555,13 +558,13 @@ fn audit_segment_leaves_the_state_whole_and_its_end_stays() {
     assert_eq!((segment.number(), segment.previous, segment.fleet), (0, first, FLEET));
     let (read, end) = segment.read().unwrap();
     assert_eq!((&read[..1023], end), (&full[..], head));
-    // Read again from its bytes, by whoever knows where it ends.
+    // The segment can be decoded and verified, given its end position.
     let bytes = segment.encode();
     assert_eq!(Segment::decode(&bytes, FLEET, head).unwrap(), segment);
     let other = FleetId::from_bytes([9; 16]);
     let refused = Segment::decode(&bytes, other, head).unwrap_err();
     assert_eq!(refused, ChainError::OtherFleet { found: FLEET });
-    // A state read in the middle of the log goes on from there, and the chain with it.
+    // A state that is decoded between segments continues the same hash chain.
     let mut copy = world.clone();
     copy.state = codec::read_state(&mut &state_bytes(&world.state)[..]).unwrap();
     for _ in 0..AUDIT_SEGMENT_ENTRIES - 1 {
@@ -590,14 +593,14 @@ fn audit_any_changed_byte_of_a_segment_is_found() {
     }
     let longer = [&bytes[..], &[0]].concat();
     assert_eq!(Segment::decode(&longer, FLEET, end), Err(ChainError::Form));
-    // An entry made anew, with hashes that fit each other, leads elsewhere.
+    // A forged entry produces a chain with a different end.
     let mut forged = Segment::parse(&bytes).unwrap();
     let mut entry = codec::decode_audit_entry(&forged.entries[5]).unwrap();
     entry.sender = operator("somebody-else");
     forged.entries[5] = codec::encode_audit_entry(&entry).into();
     let refused = Segment::decode(&forged.encode(), FLEET, end).unwrap_err();
     assert_eq!(refused, ChainError::Hash { number: 1024 });
-    // Two that changed places are not in order any more.
+    // Swapped entries have numbers that are out of order.
     let mut swapped = Segment::parse(&bytes).unwrap();
     swapped.entries.swap(3, 4);
     let refused = Segment::decode(&swapped.encode(), FLEET, end).unwrap_err();
@@ -619,7 +622,7 @@ fn audit_entries_in_a_state_must_lead_to_its_head() {
     assert!(codec::read_state(&mut &bytes[..]).unwrap() == world.state);
 }
 
-/// A restore leaves this fleet's log as it is, and says in it where the other one ended.
+/// A restore keeps the new fleet's audit log, and records the old log's head in it.
 #[test]
 fn audit_after_a_restore_names_the_end_of_the_log_before() {
     let mut old = world();

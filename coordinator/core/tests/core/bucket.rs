@@ -1,4 +1,5 @@
-//! Bundles in a bucket: what is announced, kept, given up and moved, decided by the log alone.
+//! Tests bucket storage: how the log determines which objects are announced, kept, deleted and
+//! migrated.
 
 use coordinator_core::{
     AnnounceObject, BundleHome, Command, EndUpload, Field, Home, Limit, Outcome, RecordHolders,
@@ -39,7 +40,7 @@ fn holds(world: &World, node: u64, labels: &[&str]) -> Command {
     })
 }
 
-/// Announces every bundle of a draft, and says in it that they are in the bucket and nowhere else.
+/// Announces every bundle of a draft, and marks each as stored only in the bucket.
 pub(crate) fn to_bucket(world: &mut World, lease: LeaseId, draft: &mut Draft) {
     let commit = draft.build();
     let coordinator_core::Content::Changed(content) = commit.content else { unreachable!() };
@@ -57,7 +58,7 @@ fn doomed(world: &World) -> Vec<(u64, BundleId)> {
     world.state.objects_to_delete().map(|(at, id)| (at.get(), id)).collect()
 }
 
-/// Bundles of point 1 on the disks, home moving to the bucket.
+/// Returns a world with backup 1 on the disks and a migration to the bucket in progress.
 fn moving() -> World {
     let mut world = World::with_first_point();
     world.ok(begin(BundleHome::Bucket));
@@ -71,11 +72,11 @@ fn invariant_b1_a_point_in_the_bucket_needs_no_node_and_every_object_announced()
     let mut world = moving();
     let upload = world.open(1);
     let mut draft = Draft::delta(&world, 1, upload);
-    // Before it is announced, no word of it counts.
+    // An object that was not announced is rejected.
     draft.bundle('c').in_bucket = true;
     let refusal = Refusal::ObjectUnknown { bundle: bundle("c2") };
     check(&world, draft.command(), Err(refusal.clone()));
-    // Nor announced with another length, or under another upload.
+    // So is an object announced with another size. The retry below uses a new upload.
     world.ok(announce(upload, "c2", 1));
     check(&world, draft.command(), Err(refusal));
     world.ok(Command::EndUpload(EndUpload { lease: upload, reason: UploadEnd::Failed }));
@@ -88,9 +89,10 @@ fn invariant_b1_a_point_in_the_bucket_needs_no_node_and_every_object_announced()
     world.ok(draft.command());
     assert_eq!(world.state.bundle(&bundle("c2")).unwrap().object, Some(generation));
     assert!(!world.state.is_announced(generation, &bundle("c2")), "it is the point's now");
-    // And the other upload's object of the same bundle is still to be deleted.
+    // The first upload's object for the same bundle is still due for deletion.
     assert_eq!(doomed(&world).len(), 1);
-    // Voters may change: nothing of it is on any node, and nothing has to be.
+    // Only the first backup's four bundles block a voter change. Bundles in the bucket need no
+    // copies on nodes.
     assert_eq!(world.state.not_durable_on(&nodes(&[7, 8, 9])), 4);
     assert_eq!(world.state.not_in_bucket().count(), 4);
 }
@@ -104,14 +106,15 @@ fn invariant_b2_objects_are_given_up_with_their_upload_and_never_by_another() {
     world.ok(announce(upload, "c2", 9));
     check(&world, announce(upload, "c2", 9), said);
     assert_eq!(doomed(&world), []);
-    // The leader may not have deleted what an upload still holds, whatever it says.
+    // A reported deletion is ignored while an upload still holds the object.
     let at = at.get();
     let nothing = Ok(Outcome::ObjectsRecorded { changed: 0, unknown: 1 });
     check(&world, report(&world, &[], &[], &[(at, "c2")]), nothing);
     world.ok(Command::EndUpload(EndUpload { lease: upload, reason: UploadEnd::Abandoned }));
     assert_eq!(doomed(&world), [(at, bundle("c2"))]);
     check(&world, announce(upload, "c2", 9), Err(Refusal::LeaseGone { lease: upload }));
-    // The same bundle again is another object: a late deletion of the first one does not meet it.
+    // A second upload of the bundle creates another object, which a late deletion of the first does
+    // not affect.
     let again = lease(77);
     let epoch = world.epoch(1);
     world.ok(crate::scenario::open_upload(1, epoch, again, crate::scenario::seq(1)));
@@ -134,7 +137,7 @@ fn uploads_announce_only_while_bundles_go_to_the_bucket_and_not_without_end() {
     let full = Refusal::LimitReached { limit: Limit::Objects, have: 17, max: 16 };
     check(&world, announce(upload, "more", 9), Err(full));
     check(&world, announce(lease(9), "c2", 9), Err(Refusal::LeaseGone { lease: lease(9) }));
-    // What was announced before the way back began may still be committed.
+    // An object announced before the migration back to disks can still be committed.
     world.ok(begin(BundleHome::Disks));
     world.ok(announce(upload, "3", 9));
     check(&world, announce(upload, "other", 9), Err(Refusal::BundlesOnDisks));
@@ -148,7 +151,7 @@ fn bundles_move_to_the_bucket_and_copies_are_released_only_when_all_are_there() 
     check(&world, settle(&world), Err(Refusal::HomeNotReady { missing: 4 }));
     let other = Command::SetBundleHome(SetBundleHome::Settle { began: LogIndex::new(1) });
     check(&world, other, Err(Refusal::HomeChanged));
-    // Of another move, of an unknown bundle: counts for nothing.
+    // Reports for another migration or an unknown bundle are ignored.
     let mut stale = RecordObjects {
         began: LogIndex::new(1),
         present: vec![bundle("c1")],
@@ -171,14 +174,14 @@ fn bundles_move_to_the_bucket_and_copies_are_released_only_when_all_are_there() 
         assert!(world.state.is_released(&bundle(label)));
         assert_eq!(world.state.bundle(&bundle(label)).unwrap().holders, nodes(&[]));
     }
-    // Nobody misses a copy, and what a node says to have had before counts no more.
+    // No node needs a copy, and holder reports are ignored.
     assert_eq!(world.state.missing_on(NodeId::new(1)), []);
     assert_eq!(world.state.under_replicated(&nodes(&[1, 2, 3])), []);
     for command in [late.clone(), holds(&world, 1, &FIRST)] {
         world.ok(command);
         assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[]));
     }
-    // Not even when the way back has begun, unless it looked again.
+    // A stale report is ignored even after the migration back starts. A fresh report is accepted.
     world.ok(begin(BundleHome::Disks));
     world.ok(late);
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[]));
@@ -208,7 +211,7 @@ fn bundles_move_back_only_onto_a_majority_and_their_objects_go() {
     world.ok(holds(&world, 1, &all));
     let missing = all.len() as u64;
     check(&world, settle(&world), Err(Refusal::HomeNotReady { missing }));
-    // A point is still durable in the bucket meanwhile.
+    // During the migration, a backup in the bucket is still durable.
     world.commit_unchanged(1);
     world.ok(holds(&world, 2, &all));
     world.ok(settle(&world));
@@ -229,7 +232,7 @@ fn bundles_move_back_only_onto_a_majority_and_their_objects_go() {
     assert_eq!(doomed(&world), expect);
     assert!(world.state.bundles().all(|(_, row)| row.object.is_none()));
     assert_eq!(world.state.not_durable_on(&nodes(&[1, 2, 3])), 0);
-    // And to the bucket again: other names.
+    // A second migration to the bucket uses new object names.
     world.ok(begin(BundleHome::Bucket));
     world.ok(report(&world, &all, &[], &[]));
     assert!(world.state.bundle(&bundle("c1")).unwrap().object.unwrap().get() > generation);
@@ -238,7 +241,7 @@ fn bundles_move_back_only_onto_a_majority_and_their_objects_go() {
 
 #[test]
 fn stragglers_of_a_settled_move_follow_it() {
-    // Uploaded to the disks before the move, committed after it had settled.
+    // Upload to the disks before the migration, and commit after it completes.
     let mut world = World::with_first_point();
     let upload = world.open(1);
     let draft = Draft::delta(&world, 1, upload);
@@ -252,7 +255,7 @@ fn stragglers_of_a_settled_move_follow_it() {
     assert!(world.state.is_released(&bundle("c2")));
     assert_eq!(world.state.bundle(&bundle("c2")).unwrap().holders, nodes(&[]));
 
-    // And the other way round.
+    // Repeat in the opposite direction.
     let upload = world.open(1);
     let mut draft = Draft::delta(&world, 1, upload);
     to_bucket(&mut world, upload, &mut draft);
@@ -277,7 +280,8 @@ fn stragglers_of_a_settled_move_follow_it() {
 fn copies_that_nobody_recorded_are_deleted_on_the_way_back_too() {
     let mut world = moving();
     let copies = world.state.home().copies.get();
-    // The leader copied, and died before it said so; an admin thinks better of it.
+    // The leader copied bundles and crashed before recording them. An admin then reverses the
+    // migration.
     world.ok(begin(BundleHome::Disks));
     world.ok(settle(&world));
     let mut expect: Vec<_> = FIRST.iter().map(|label| (copies, bundle(label))).collect();
@@ -295,7 +299,7 @@ fn an_object_that_is_lost_makes_its_bundle_wanted_on_disks() {
     assert_eq!(world.state.missing_on(NodeId::new(1)).len(), 1);
     let both = report(&world, &["c1"], &["c1"], &[]);
     check(&world, both, Err(Refusal::InvalidField { field: Field::Holders }));
-    // Who still has a file may say so, and the leader copies it again.
+    // A node that still has the file can report it, and the leader copies it again.
     world.ok(holds(&world, 2, &["c1", "k1"]));
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[2]));
     assert_eq!(world.state.bundle(&bundle("k1")).unwrap().holders, nodes(&[]));
@@ -342,10 +346,10 @@ fn the_last_snapshot_and_the_last_good_one_are_known() {
     assert_eq!(ended(world.state.last_good_snapshot()), 1_000_000);
     assert_eq!(ended(world.state.last_snapshot()), 1_000_005);
     assert_eq!(world.state.last_snapshot().unwrap().problem, "the bucket is gone");
-    // By a leader that did not know yet that another one had done it.
+    // A leader repeats a snapshot that another leader has already recorded.
     assert_eq!(world.ok(record_snapshot(snapshot(10, ""))), recorded(false));
     assert_eq!(world.state.last_good_snapshot().unwrap().due.as_millis(), 10);
-    // What failed was saved after all; and that stands.
+    // A successful retry replaces the failure, and a later failure does not replace the success.
     assert_eq!(world.ok(record_snapshot(snapshot(20, ""))), recorded(true));
     assert_eq!(world.ok(record_snapshot(snapshot(20, "why"))), recorded(false));
     assert_eq!(world.state.last_good_snapshot().unwrap().due.as_millis(), 20);

@@ -1,4 +1,4 @@
-//! Points whose bundles come in the log entry of their commit.
+//! Tests commits whose bundles are stored inline in the log entry.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use proto_types::{
 
 use crate::scenario::{Draft, World, check, nodes};
 
-/// The draft's commit with real files for bundles, under the names of their bytes.
+/// Builds the draft's commit with inline bundle files, whose IDs are the hashes of their contents.
 fn carrying(mut draft: Draft) -> CommitPoint {
     let mut files = BTreeMap::new();
     for letter in ['c', 'm', 'k', 'w'] {
@@ -60,12 +60,12 @@ fn first() -> (World, CommitPoint) {
     (world, commit)
 }
 
-/// For the frozen lines.
+/// Returns a sample command for the golden file tests.
 pub(crate) fn sample() -> Command {
     command(&first().1)
 }
 
-/// One whose bundles the log alone vouches for.
+/// Returns a state whose bundles are durable only through the log.
 pub(crate) fn state() -> State {
     let (mut world, commit) = first();
     world.ok(command(&commit));
@@ -94,13 +94,13 @@ fn invariant_b1_what_the_log_carries_is_durable_until_nodes_are_named() {
     assert_eq!(in_log(&world), [true; 4]);
     assert!(world.state.absent_bundles().is_empty());
     assert_eq!(world.state.under_replicated(&world.voters), []);
-    // The same again answers the same.
+    // Repeating the commit returns the same outcome.
     assert!(matches!(world.ok(command(&commit)), Outcome::Committed { .. }));
-    // The next point inherits three of them.
+    // The next backup inherits three of the bundles.
     let next = carrying(Draft::delta(&world, 1, crate::scenario::lease(91)));
     world.ok(command(&next));
     assert_eq!(in_log(&world), [true; 6]);
-    // One node is no majority: the log still vouches. Two are.
+    // One holder is not a quorum, so `in_log` stays set. A second holder clears it.
     let all: Vec<BundleId> = world.state.bundles().map(|(id, _)| *id).collect();
     world.ok(record(1, all.clone()));
     assert_eq!(in_log(&world), [true; 6]);
@@ -111,7 +111,7 @@ fn invariant_b1_what_the_log_carries_is_durable_until_nodes_are_named() {
         panic!("there are bundles")
     };
     assert_eq!(row.holders, nodes(&[1, 3]));
-    // From there on the names alone count.
+    // From now on, only the recorded holders count.
     let mut lost = RecordHolders {
         node: NodeId::new(3),
         present: Vec::new(),

@@ -1,4 +1,4 @@
-//! The bucket catalog, and pruned objects that a snapshot needs.
+//! Tests the bucket catalog, and the protection of pruned objects that a snapshot needs.
 
 use std::collections::BTreeMap;
 
@@ -22,7 +22,7 @@ struct BucketFleet {
 }
 
 impl BucketFleet {
-    /// With one backup of cluster 1.
+    /// Creates a fleet with one backup of cluster 1.
     fn new() -> Self {
         let mut world = World::new();
         world.ok(Command::RaiseLevel(RaiseLevel { to: CATALOG_LEVEL }));
@@ -52,7 +52,7 @@ impl BucketFleet {
         self.records.push(CatalogRecord::decode(name, &record.encode()).unwrap());
     }
 
-    /// A backup that shares no bundle with the one before.
+    /// Commits a backup that shares no bundle with the previous one.
     fn repack(&mut self) -> Draft {
         let draft = self.upload(Draft::repack);
         self.commit(&draft);
@@ -194,7 +194,7 @@ fn pruned_after_snapshots() -> BucketFleet {
     fleet.repack();
     keep_by(&mut fleet.world, everywhere(&[(Rule::Daily, 1)]));
     assert_eq!(prune(&mut fleet.world), 3);
-    // Recorded late: the state was read before the pruning.
+    // Record the manual snapshot late. Its state was read before the pruning.
     fleet.world.ok(Command::RecordManualSnapshot(manual));
     fleet
 }
@@ -223,6 +223,6 @@ fn erasure_deletes_pruned_objects_that_a_snapshot_needs() {
     assert_eq!(fleet.to_delete().len(), 16);
     let state = &fleet.world.state;
     assert_eq!(state.erasures().next().unwrap().1.objects.len(), 8, "every key bundle and wraps");
-    // Records that outlive the erasure do not bring the cluster back.
+    // Catalog records that outlive the erasure do not restore the cluster.
     assert!(CatalogMerge::new(state.clone(), fleet.index(), fleet.records.clone()).is_empty());
 }

@@ -1,4 +1,4 @@
-//! The fleet, the registration of clusters and the epochs of their agents.
+//! Tests fleet initialization, cluster registration and agent epochs.
 
 use std::collections::BTreeMap;
 
@@ -25,7 +25,7 @@ fn fleet_is_created_once() {
     let fleet = world.state.fleet().unwrap();
     assert_eq!((fleet.name.as_str(), fleet.created.as_millis()), ("home", 1_000_000));
     assert_eq!(fleet.recovery, RECOVERY);
-    // Once more is the same, without a second event; another one is refused.
+    // A repeat returns the same outcome without a second event. A different fleet is rejected.
     world.now_ms += 1;
     let applied = world.run(init_fleet());
     assert_eq!(applied.outcome, Outcome::FleetReady { fleet: FLEET });
@@ -79,7 +79,7 @@ fn cluster_is_registered_once() {
     assert_eq!(applied.events, []);
     assert_eq!(world.state.cluster_named("c1").unwrap().id, cluster(1));
     assert!(world.state.cluster_named("c2").is_none());
-    // The same id with anything else is another cluster.
+    // The same ID with any different property is rejected.
     let exists = Refusal::ClusterExists { cluster: cluster(1) };
     assert_eq!(exists.code(), Code::AlreadyExists);
     for change in 0..4 {
@@ -92,7 +92,7 @@ fn cluster_is_registered_once() {
         }
         check(&world, Command::RegisterCluster(command), Err(exists.clone()));
     }
-    // Name and UID are unique.
+    // Names and UIDs are unique.
     let mut command = register_cluster(2);
     command.name = "c1".to_owned();
     let expect = Refusal::ClusterNameTaken { name: "c1".to_owned(), cluster: cluster(1) };
@@ -101,7 +101,7 @@ fn cluster_is_registered_once() {
     command.kube_system_uid = Some("uid-1".to_owned());
     let expect = Refusal::KubeSystemUidTaken { uid: "uid-1".to_owned(), cluster: cluster(1) };
     check(&world, Command::RegisterCluster(command), Err(expect));
-    // Two clusters that are no Kubernetes do not share a UID.
+    // Two non-Kubernetes clusters, which have no UID, do not conflict.
     for n in [3, 4] {
         let mut command = register_cluster(n);
         command.kube_system_uid = None;
@@ -162,7 +162,8 @@ fn invariant_e1_each_new_instance_gets_a_higher_epoch() {
     let acquired =
         |epoch| Ok(Outcome::EpochAcquired { cluster: cluster(1), epoch: Epoch::new(epoch) });
     assert_eq!(world.epoch(1), Epoch::new(1));
-    // The instance that holds it gets it back; another the next, also the first one again.
+    // The active instance gets its current epoch. Any other instance, even an earlier one, gets the
+    // next.
     check(&world, acquire(1, 1), acquired(1));
     check(&world, acquire(1, 7), acquired(2));
     world.ok(acquire(1, 7));

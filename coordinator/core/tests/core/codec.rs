@@ -1,4 +1,5 @@
-//! Encoded bytes: exact, bounded, and refused when they are not what an encoder wrote.
+//! Tests that the encoding is canonical and bounded, and that decoders reject anything that an
+//! encoder would not write.
 
 use coordinator_core::codec::{self, DecodeError};
 use coordinator_core::{
@@ -33,7 +34,7 @@ fn codec_refuses_other_versions_and_nothing() {
     }
     assert!(matches!(codec::decode_request(&[]), Err(DecodeError::Empty { .. })));
     assert!(matches!(codec::decode_outcome(&[]), Err(DecodeError::Empty { .. })));
-    // A version without a command.
+    // A version byte without a command.
     assert!(matches!(
         codec::decode_request(&[1]),
         Err(DecodeError::Field { field: "command", .. })
@@ -42,8 +43,8 @@ fn codec_refuses_other_versions_and_nothing() {
 
 #[test]
 fn codec_refuses_what_it_does_not_know() {
-    // A command of a newer program (tag 500), an unknown field beside a known command, an unknown
-    // outcome, and a row of an unknown kind.
+    // Cases: a command from a newer release (tag 500), an unknown field next to a known command, an
+    // unknown outcome, and an unknown row type.
     let unknown_command = [1, 0x18, 5, 0xa2, 0x1f, 0];
     let mut unknown_field = codec::encode_request(&requests()[0].1);
     unknown_field.extend([0x78, 1]);
@@ -59,7 +60,7 @@ fn codec_refuses_what_it_does_not_know() {
     assert!(matches!(error, DecodeError::Unknown { .. }), "{error:?}");
 }
 
-/// Whatever bytes are read, they are the only bytes that say so.
+/// Any bytes that decode successfully are the only encoding of their value.
 #[test]
 fn codec_reads_only_what_it_writes() {
     for (name, request) in requests() {
@@ -82,7 +83,7 @@ fn codec_reads_only_what_it_writes() {
     }
 }
 
-/// Every truncation, and every byte with one of its bits flipped.
+/// Returns every truncation of `bytes`, and one single-bit flip for each byte.
 fn spoilt(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     let cut = (0..bytes.len()).map(|len| bytes[..len].to_vec());
     let flipped = (0..bytes.len()).map(|at| {
@@ -93,7 +94,7 @@ fn spoilt(bytes: &[u8]) -> impl Iterator<Item = Vec<u8>> {
     cut.chain(flipped)
 }
 
-/// The rows of an encoded state, without its end.
+/// Splits an encoded state into its rows, without the end row.
 fn rows(bytes: &[u8]) -> Vec<Vec<u8>> {
     let mut rest = &bytes[10..];
     let mut rows = Vec::new();
@@ -106,7 +107,7 @@ fn rows(bytes: &[u8]) -> Vec<Vec<u8>> {
     rows
 }
 
-/// A whole encoded state of these rows, with its end.
+/// Builds an encoded state from these rows and an end row.
 fn stream(rows: &[Vec<u8>]) -> Vec<u8> {
     let count = u8::try_from(rows.len()).unwrap();
     assert!(count < 128, "a varint of one byte");
@@ -154,7 +155,7 @@ fn state_with_a_row_lost_or_twice_is_refused() {
         twice.insert(at, all[at].clone());
         let error = codec::read_state(&mut &stream(&twice)[..]).unwrap_err();
         assert!(matches!(error, DecodeError::Contradiction { .. }), "row {at}: {error:?}");
-        // Lost with the count as it was, any row is missed.
+        // If the row count is unchanged, the loss of any row is detected.
         let mut lost = stream(&all);
         let end = lost.split_off(lost.len() - 8);
         let mut fewer = all.clone();
@@ -167,7 +168,7 @@ fn state_with_a_row_lost_or_twice_is_refused() {
             matches!(error, DecodeError::RowCount { .. } | DecodeError::Contradiction { .. }),
             "row {at}: {error:?}"
         );
-        // Lost and not counted, a row that others refer to is missed.
+        // Even with an adjusted count, the loss of a referenced row is detected.
         let is_referred_to = matches!(all[at][0], 0x0a | 0x1a | 0x22);
         if is_referred_to {
             let error = codec::read_state(&mut &stream(&fewer)[..]).unwrap_err();
@@ -206,7 +207,7 @@ fn state_read_errors_are_passed_on() {
     assert_eq!(error.code(), Code::LocalIo);
 }
 
-/// Every command at its bounds is a log entry under 4 KiB.
+/// Each command at its limits encodes to a log entry under 4 KiB.
 #[test]
 fn entries_at_their_bounds_stay_under_4_kib() {
     let mut world = World::new();
@@ -245,7 +246,7 @@ fn entries_at_their_bounds_stay_under_4_kib() {
 
 #[test]
 fn entries_of_commits_are_never_longer_than_estimated() {
-    // A repack of over 120 bundles, and more and more keys.
+    // Repack more than 120 bundles, with an increasing number of keys.
     let mut world = World::with_first_point();
     for point in 2..=18_u64 {
         let lease = world.open(1);
@@ -272,7 +273,7 @@ fn entries_of_commits_are_never_longer_than_estimated() {
     }
 }
 
-/// The command with the longest numbers around it.
+/// Wraps the command in a request with the longest possible metadata.
 fn worst_case(command: &Command) -> Request {
     Request {
         session: Some((session(255), u64::MAX)),

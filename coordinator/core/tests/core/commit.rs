@@ -1,4 +1,4 @@
-//! Commits of recovery points: durability (B1), keys (B4), epochs (E1) and what a point needs.
+//! Tests for committing backups: durability (B1), keys (B4), epochs (E1) and required bundles.
 
 use coordinator_core::{
     AcquireEpoch, BundlePrefix, Command, Event, Field, LeaseEnd, Limit, Outcome, Proof, ProofState,
@@ -11,7 +11,7 @@ use crate::scenario::{
     signing_key, unproved,
 };
 
-/// A world with an open upload for the first point, and its draft.
+/// Returns a world with an open upload for the first backup, and the draft of that backup.
 fn first() -> (World, Draft) {
     let mut world = World::new();
     let lease = world.open(1);
@@ -19,7 +19,7 @@ fn first() -> (World, Draft) {
     (world, draft)
 }
 
-/// A world with one point and an open upload for a delta, and its draft.
+/// Returns a world with one backup and an open upload for a delta, and the draft of that delta.
 fn delta() -> (World, Draft) {
     let mut world = World::with_first_point();
     let lease = world.open(1);
@@ -58,7 +58,8 @@ fn commit_makes_a_point_and_ends_its_upload() {
     let point = world.head(1).unwrap();
     assert_eq!(point.needs.iter().copied().collect::<Vec<_>>(), added);
     assert_eq!((point.parent, point.base), (seq(0), None));
-    // Three headers name one DEK, the wraps none: 4 bodies of 1000, 4 trailers of 76 and 244.
+    // Four bodies of 1000 bytes, each with a trailer of 76 + 244 bytes. Three headers list one DEK
+    // each; the wrapped keys list none.
     assert_eq!(point.stored_bytes_added, 4 * (1_000 + 76 + 244) + 3 * 16);
     assert!(point.statement.is_none() && point.is_proved());
     assert!(!world.state.lease_live(&lease(100)));
@@ -76,7 +77,7 @@ fn commit_of_a_delta_inherits_and_drops() {
     assert_eq!(point.needs.iter().copied().collect::<Vec<_>>(), needs);
     assert_eq!((point.base, point.parent), (Some(bundle("m1")), seq(2)));
     assert_eq!(point.dropped, [bundle("m2")]);
-    // m2 is still needed by point 2, c1 by all three.
+    // Backup 2 still needs m2, and all three backups need c1.
     assert_eq!(world.state.bundle(&bundle("m2")).unwrap().points, 1);
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().points, 3);
 }
@@ -108,12 +109,13 @@ fn commit_of_an_unchanged_point_is_a_statement() {
     assert_eq!(third.needs, second.needs);
     assert_eq!(third.stored_bytes_added, 0);
     assert!(third.added.is_empty() && third.dropped.is_empty());
-    // And the next delta follows the manifest that still holds.
+    // The next delta follows the manifest that is still current.
     world.commit_delta(1);
     assert_eq!(world.head(1).unwrap().dropped, [bundle("m2")]);
 }
 
-/// Invariant B1: no point without every bundle on a majority of the voters of that log index.
+/// Invariant B1: a backup commits only if every bundle is on a quorum of the voters at that log
+/// index.
 #[test]
 fn invariant_b1_each_added_bundle_is_on_a_majority() {
     for letter in ['c', 'm', 'k', 'w'] {
@@ -133,7 +135,8 @@ fn invariant_b1_each_added_bundle_is_on_a_majority() {
 
 #[test]
 fn invariant_b1_inherited_bundles_count_too() {
-    // Node 2 and 3 lost the first config bundle: even a statement may not build on it.
+    // Nodes 2 and 3 lost the first config bundle, so even an unchanged statement cannot depend on
+    // it.
     let mut world = World::with_first_point();
     for node in [2, 3] {
         world.ok(Command::RecordHolders(RecordHolders {
@@ -147,7 +150,7 @@ fn invariant_b1_inherited_bundles_count_too() {
     check(&world, Draft::unchanged(&world, 1).command(), Err(expect.clone()));
     let lease = world.open(1);
     check(&world, Draft::delta(&world, 1, lease).command(), Err(expect));
-    // Repaired on one of them, it may.
+    // The commit succeeds once one of them is repaired.
     world.ok(Command::RecordHolders(RecordHolders {
         node: NodeId::new(3),
         present: vec![bundle("c1")],
@@ -172,7 +175,7 @@ fn invariant_b1_the_voters_of_the_entry_are_what_counts() {
     world.ok(draft.command());
 }
 
-/// Invariant B4: the key bundle holds every key that the point's bundles are sealed under.
+/// Invariant B4: the key bundle holds every key that encrypts one of the backup's bundles.
 #[test]
 fn invariant_b4_the_key_bundle_opens_what_is_added() {
     for letter in ['c', 'm'] {
@@ -189,7 +192,7 @@ fn invariant_b4_the_key_bundle_opens_what_is_added() {
 
 #[test]
 fn invariant_b4_the_key_bundle_opens_what_is_inherited() {
-    // A new key bundle that forgets the DEK of the inherited config bundle and base.
+    // The new key bundle omits the DEK of the inherited config bundle and base manifest.
     let (world, mut draft) = delta();
     draft.dropped = vec![bundle("k1"), bundle("w1")];
     draft.key_bundle = draft.add(BundleKind::Key);
@@ -203,7 +206,7 @@ fn invariant_b4_the_key_bundle_opens_what_is_inherited() {
     let mut world = world;
     draft.edit('k', |header| header.dek_ids = vec![dek(1), dek(2)]);
     world.ok(draft.command());
-    // An inherited key bundle is held to it as well.
+    // The check also applies to an inherited key bundle.
     let lease = world.open(1);
     let mut draft = Draft::delta(&world, 1, lease);
     draft.edit('c', |header| header.dek_ids = vec![dek(3)]);
@@ -219,7 +222,7 @@ fn invariant_b4_no_point_without_key_bundle_and_wraps() {
         let id = bundle(&format!("{letter}1"));
         check(&world, draft.command(), Err(Refusal::RoleMissing { role, bundle: id }));
     }
-    // Nor by dropping the inherited one, nor by naming none.
+    // Dropping the inherited key bundle, or naming none, is also rejected.
     let (world, mut draft) = delta();
     draft.dropped = vec![bundle("k1")];
     let missing = |bundle| Refusal::RoleMissing { role: Role::KeyBundle, bundle };
@@ -228,7 +231,7 @@ fn invariant_b4_no_point_without_key_bundle_and_wraps() {
     let (world, mut draft) = delta();
     draft.key_bundle = BundleId::ZERO;
     check(&world, draft.command(), Err(missing(BundleId::ZERO)));
-    // Nor with wraps of another key bundle: a new key bundle needs new wraps.
+    // A new key bundle needs new wrapped keys; those of another key bundle are rejected.
     let (world, mut draft) = delta();
     draft.dropped = vec![bundle("k1")];
     draft.key_bundle = draft.add(BundleKind::Key);
@@ -237,7 +240,7 @@ fn invariant_b4_no_point_without_key_bundle_and_wraps() {
     check(&world, draft.command(), Err(wrong));
 }
 
-/// Invariant E1: of two agents, the older epoch can commit nothing.
+/// Invariant E1: of two agent instances, the one with the older epoch cannot commit.
 #[test]
 fn invariant_e1_an_older_epoch_commits_nothing() {
     let (mut world, draft) = delta();
@@ -249,11 +252,11 @@ fn invariant_e1_an_older_epoch_commits_nothing() {
     check(&world, draft.command(), Err(expect.clone()));
     check(&world, statement.command(), Err(expect.clone()));
     check(&world, open_upload(1, Epoch::new(1), lease(9), seq(1)), Err(expect));
-    // A newer one than any issued neither.
+    // An epoch that has not been issued yet is also rejected.
     let mut future = Draft::unchanged(&world, 1);
     future.commit.epoch = Epoch::new(3);
     assert!(matches!(world.refused(future.command()), Refusal::StaleEpoch { .. }));
-    // The new instance does.
+    // The new instance can commit.
     world.commit_delta(1);
     assert_eq!(world.head(1).unwrap().epoch, Epoch::new(2));
 }
@@ -290,7 +293,8 @@ fn commit_repeated_exactly_answers_the_same() {
     let outcome = world.ok(draft.command());
     let before = world.state.clone();
     world.now_ms += 5;
-    // Even when another instance has taken over meanwhile: it is done.
+    // A retry succeeds even after another instance has taken over, because the commit is already
+    // applied.
     world.ok(Command::AcquireEpoch(AcquireEpoch { cluster: cluster(1), instance: instance(9) }));
     let mut without_headers = draft.clone();
     without_headers.bundles.clear();
@@ -303,7 +307,7 @@ fn commit_repeated_exactly_answers_the_same() {
         before.bundles().collect::<Vec<_>>(),
         "nothing is counted twice"
     );
-    // Anything else under the same number is stale.
+    // Any other commit with the same sequence number is stale.
     type Change = fn(&mut Draft);
     let changes: [Change; 9] = [
         |d| d.dropped.push(bundle("c1")),
@@ -349,17 +353,17 @@ fn commit_needs_the_lease_of_its_upload() {
         draft.commit.lease = lease_in_commit;
         check(&world, draft.command(), Err(expect));
     }
-    // A statement needs none, but one that is named must fit.
+    // An unchanged statement needs no lease, but a lease that it names must match.
     let mut statement = Draft::unchanged(&world, 1);
     statement.commit.lease = Some(other);
     check(&world, statement.command(), Err(Refusal::LeaseOfAnother { lease: other }));
-    // An upload opened against an older parent ended with the commit that made it old.
+    // A commit ends all uploads that were opened against the previous parent.
     let old = draft.commit.lease.unwrap();
     world.commit_unchanged(1);
     let mut late = Draft::delta(&world, 1, old);
     late.commit.lease = Some(old);
     check(&world, late.command(), Err(Refusal::LeaseGone { lease: old }));
-    // A lease past its time, which no entry has ended, is as good as any.
+    // An expired lease remains valid until a log entry ends it.
     let fresh = lease(55);
     world.ok(open_upload(1, Epoch::new(1), fresh, seq(2)));
     world.now_ms += 48 * crate::scenario::HOUR_MS;
@@ -369,7 +373,7 @@ fn commit_needs_the_lease_of_its_upload() {
 #[test]
 fn commit_of_a_delta_needs_a_full_base_of_its_own_parent() {
     let wrong = |bundle| Refusal::RoleWrong { role: Role::Base, bundle };
-    // The base is a delta itself.
+    // The base is itself a delta.
     let mut world = World::with_first_point();
     world.commit_delta(1);
     let lease = world.open(1);
@@ -377,11 +381,11 @@ fn commit_of_a_delta_needs_a_full_base_of_its_own_parent() {
     draft.dropped.clear();
     draft.edit('m', |header| header.base = bundle("m2"));
     check(&world, draft.command(), Err(wrong(bundle("m2"))));
-    // It is no manifest.
+    // The base is not a manifest.
     let (world, mut draft) = delta();
     draft.edit('m', |header| header.base = bundle("k1"));
     check(&world, draft.command(), Err(wrong(bundle("k1"))));
-    // It was dropped, or is unknown, as any base of a first point is.
+    // The base was dropped or is unknown. Any base of a first backup is unknown.
     let missing = |bundle| Refusal::RoleMissing { role: Role::Base, bundle };
     let (world, mut draft) = delta();
     draft.dropped.push(bundle("m1"));
@@ -389,12 +393,12 @@ fn commit_of_a_delta_needs_a_full_base_of_its_own_parent() {
     let (world, mut draft) = first();
     draft.edit('m', |header| header.base = bundle("nowhere"));
     check(&world, draft.command(), Err(missing(bundle("nowhere"))));
-    // It comes with this very commit.
+    // The base is added by the same commit.
     let (world, mut draft) = first();
     let twin = draft.add_labelled(BundleKind::Manifest, "twin".to_owned());
     draft.edit('m', |header| header.base = twin);
     check(&world, draft.command(), Err(wrong(twin)));
-    // It belongs to another cluster.
+    // The base belongs to another cluster.
     let (mut world, mut draft) = delta();
     world.add_cluster(2);
     world.commit_first(2);
@@ -404,7 +408,7 @@ fn commit_of_a_delta_needs_a_full_base_of_its_own_parent() {
 
 #[test]
 fn commit_needs_nothing_in_the_wrong_role_and_nothing_useless() {
-    // The manifest must be new: an inherited one, or another kind, is none.
+    // The manifest must be a new bundle of the manifest kind.
     for (id, expect) in [
         ("m1", Refusal::RoleWrong { role: Role::Manifest, bundle: bundle("m1") }),
         ("c2", Refusal::RoleWrong { role: Role::Manifest, bundle: bundle("c2") }),
@@ -421,13 +425,13 @@ fn commit_needs_nothing_in_the_wrong_role_and_nothing_useless() {
     draft.wraps = bundle("k1");
     let expect = Refusal::RoleWrong { role: Role::Wraps, bundle: bundle("k1") };
     check(&world, draft.command(), Err(expect));
-    // The next key bundle names the one before like wraps would, and is still none.
+    // A new key bundle names its predecessor, as wrapped keys do, but cannot replace them.
     let (world, mut draft) = delta();
     draft.dropped = vec![bundle("w1")];
     draft.wraps = draft.add(BundleKind::Key);
     let expect = Refusal::RoleWrong { role: Role::Wraps, bundle: bundle("k2") };
     check(&world, draft.command(), Err(expect));
-    // The delta before is not needed any more.
+    // The previous delta is no longer needed, so it must be dropped.
     let mut world = World::with_first_point();
     world.commit_delta(1);
     let lease = world.open(1);
@@ -442,7 +446,7 @@ fn commit_names_each_bundle_once() {
     let twin = draft.bundle('c').clone();
     draft.bundles.insert("twin".to_owned(), twin);
     check(&world, draft.command(), Err(Refusal::BundleRepeated { bundle: bundle("c1") }));
-    // A bundle that a point of this or another cluster needs cannot come again.
+    // A bundle that a backup of any cluster already needs cannot be added again.
     let (mut world, mut draft) = delta();
     draft.bundle('c').id = bundle("c1");
     check(&world, draft.command(), Err(Refusal::BundleRepeated { bundle: bundle("c1") }));
@@ -478,7 +482,7 @@ fn commit_is_bounded() {
     }
     assert!(draft.build().entry_bytes() <= 4096);
     check(&world, draft.command(), Err(limit(Limit::Added, 9, 8)));
-    // The bytes of the entry are what binds when headers name many keys.
+    // When headers list many keys, the entry size limit is reached first.
     let (world, mut draft) = first();
     let many: Vec<_> = (1..=96).map(dek).collect();
     for letter in ['c', 'm', 'k'] {
@@ -500,7 +504,8 @@ fn commit_is_bounded() {
 #[test]
 fn commit_needs_at_most_128_config_bundles() {
     let mut world = World::with_first_point();
-    // Four config bundles with each delta: 1 + 31 × 4 = 125, then 3 and then one too many.
+    // Each delta adds four config bundles: 1 + 31 × 4 = 125. Three more fit, and the fourth exceeds
+    // the limit.
     for point in 2..=33_u64 {
         let id = lease(u8::try_from(point).unwrap());
         world.ok(open_upload(1, Epoch::new(1), id, seq(point - 1)));

@@ -1,4 +1,4 @@
-//! What signed headers and statements must say (K3, the side of `apply`).
+//! Tests for the validation of signed bundle headers and statements in `apply` (invariant K3).
 
 use coordinator_core::{Command, HeaderField, HeaderProblem, RaiseLevel, Refusal};
 use proto_types::{
@@ -8,7 +8,8 @@ use proto_types::{
 
 use crate::scenario::{Draft, World, bundle, check, cluster, public_key, seq, signing_key};
 
-/// A world with one point and an open upload, and a draft that adds a bundle of every kind.
+/// Returns a world with one backup and an open upload, and a draft that adds a bundle of every
+/// kind.
 fn everything() -> (World, Draft) {
     let mut world = World::with_first_point();
     let lease = world.open(1);
@@ -18,13 +19,14 @@ fn everything() -> (World, Draft) {
 
 const LETTERS: [char; 4] = ['c', 'm', 'k', 'w'];
 
-/// Invariant K3: only what the cluster's registered key signed comes in, of whatever kind.
+/// Invariant K3: a bundle of any kind is accepted only if the cluster's registered key signed it.
 #[test]
 fn invariant_k3_bundles_of_strangers_are_refused() {
     for letter in LETTERS {
         let id = bundle(&format!("{letter}2"));
         let refused = |problem| Refusal::HeaderRefused { bundle: id, problem };
-        // A stranger who says so, and one who names the cluster's key.
+        // A foreign key signs the header, which names first the cluster's key and then the foreign
+        // key.
         let (world, mut draft) = everything();
         let stranger = signing_key(66);
         draft.bundle(letter).signer = stranger.clone();
@@ -42,7 +44,7 @@ fn invariant_k3_a_flipped_bit_of_any_header_is_refused() {
     let honest = draft.build();
     let coordinator_core::Content::Changed(content) = &honest.content else { unreachable!() };
     let length = content.added[0].header.len();
-    // Every 7th bit: all bytes are touched, and all bit positions.
+    // Flipping every seventh bit covers all bytes and all bit positions.
     for bit in (0..length * 8).step_by(7) {
         let mut forged = honest.clone();
         let coordinator_core::Content::Changed(content) = &mut forged.content else {
@@ -67,7 +69,7 @@ fn invariant_k3_headers_are_of_exactly_this_point() {
         (HeaderField::Lineage, Code::StaleHead, |h| h.lineage = 1),
         (HeaderField::Sequence, Code::StaleHead, |h| h.sequence = seq(1)),
         (HeaderField::Epoch, Code::StaleEpoch, |h| h.epoch = Epoch::new(2)),
-        // A length at which the sum would overflow.
+        // These lengths overflow the total size.
         (HeaderField::Bytes, Code::DigestMismatch, |h| h.body_bytes = u64::MAX),
         (HeaderField::Bytes, Code::DigestMismatch, |h| h.body_bytes = u64::MAX - 400),
     ];
@@ -85,7 +87,8 @@ fn invariant_k3_headers_are_of_exactly_this_point() {
     }
 }
 
-/// As an older program does, which knows no newer format: what is refused is in the audit log of all.
+/// The refusal must match that of an older version that does not know the format, because every
+/// coordinator records it in its audit log.
 #[test]
 fn level_a_newer_format_is_refused_until_every_member_reads_it() {
     for (format, level_min) in [(BundleFormat::V2, 5), (BundleFormat::V3, 6)] {
@@ -118,7 +121,7 @@ fn invariant_k3_manifests_and_key_bundles_name_their_predecessor() {
             check(&world, draft.command(), Err(mismatch(letter)));
         }
     }
-    // The first ones have none.
+    // The first manifest and key bundle have no predecessor.
     for letter in ['m', 'k'] {
         let mut world = World::new();
         let lease = world.open(1);
@@ -162,23 +165,23 @@ fn invariant_k3_a_statement_is_signed_over_the_head() {
     let world = World::with_first_point();
     let expect = Refusal::BadStatement { cluster: cluster(1), sequence: seq(2) };
     assert_eq!(expect.code(), Code::BadSignature);
-    // By a stranger.
+    // Signed by a foreign key.
     let mut draft = Draft::unchanged(&world, 1);
     draft.statement_signer = Some(signing_key(66));
     check(&world, draft.command(), Err(expect.clone()));
-    // Over another manifest or key bundle than the head's.
+    // Signed over a manifest or key bundle other than the head's.
     let mut draft = Draft::unchanged(&world, 1);
     draft.manifest = bundle("c1");
     check(&world, draft.command(), Err(expect.clone()));
     let mut draft = Draft::unchanged(&world, 1);
     draft.key_bundle = bundle("c1");
     check(&world, draft.command(), Err(expect.clone()));
-    // Sent with another time than was signed.
+    // Sent with a time that differs from the signed time.
     let mut commit = Draft::unchanged(&world, 1).build();
     commit.taken = LogTime::from_millis(1);
     let command = coordinator_core::Command::CommitPoint(Box::new(commit));
     check(&world, command, Err(expect));
-    // And there must be a point before.
+    // An unchanged statement requires a previous backup.
     let world = World::new();
     let draft = Draft::unchanged(&world, 1);
     check(&world, draft.command(), Err(Refusal::FirstPointUnchanged { cluster: cluster(1) }));

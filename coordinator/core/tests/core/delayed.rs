@@ -1,4 +1,4 @@
-//! Acts that need a second admin and wait.
+//! Tests for pending changes, which need a second admin's approval and a delay.
 
 use coordinator_core::{
     Actor, Applied, BundleHome, Command, DecideAct, DelayedAct, EndReadLease, Event, FreezeTime,
@@ -49,7 +49,7 @@ fn requested(outcome: &Outcome) -> LogIndex {
     }
 }
 
-/// Level 2, with a second cluster.
+/// Returns a world at feature level 2 with a second cluster.
 fn world() -> World {
     let mut world = World::with_first_point();
     world.ok(register(2));
@@ -57,7 +57,7 @@ fn world() -> World {
     world
 }
 
-/// One whose act is approved; and which.
+/// Requests and approves the deletion of cluster 1, and returns the ID of the pending change.
 fn approved(world: &mut World) -> LogIndex {
     let act = requested(&admin(world, "ann", delete(1)));
     let outcome = admin(world, "bob", decide(act, true));
@@ -65,7 +65,7 @@ fn approved(world: &mut World) -> LogIndex {
     act
 }
 
-/// Every command, for the frozen bytes.
+/// Returns a sample of every command for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     vec![
         ("request_act", delete(1)),
@@ -77,7 +77,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// One with a row of every kind.
+/// Returns a state with a row of every kind.
 pub(crate) fn state() -> State {
     let mut world = world();
     world.ok(set(4 * DAY_MS, true));
@@ -132,7 +132,7 @@ fn sabotage_is_cancelled_by_any_admin_until_it_is_done() {
     assert_eq!(world.refused(perform(act)), Refusal::ActUnknown { act });
     assert!(world.state.findings().all(|(key, _)| key.kind != "act-waits"));
     assert!(world.state.cluster(&cluster(1)).is_some());
-    // Asked for again it waits again.
+    // A new request restarts the delay.
     let again = approved(&mut world);
     assert!(again > act);
     assert_eq!(world.refused(perform(again)), Refusal::ActNotDue { act: again });
@@ -184,10 +184,10 @@ fn deletion_of_a_cluster_leaves_nothing_of_it_needed_and_others_as_they_were() {
     assert!(!world.state.is_needed(&bundle("c1")));
     assert_eq!(world.state.points(&cluster(2)).cloned().collect::<Vec<_>>(), other);
     assert_eq!(world.state.uploads().count(), 0);
-    // Its agent's certificate counts for nothing, and its name is free.
+    // The agent's certificate is revoked, and the cluster name can be reused.
     assert!(world.state.is_void(&coordinator_core::PartyId::Agent(cluster(1)), 0));
     world.ok(register(1));
-    // What it had is still a state that can be written and read.
+    // The remaining state survives an encoding round trip.
     let bytes = crate::fixtures::state_bytes(&world.state);
     assert!(coordinator_core::codec::read_state(&mut &bytes[..]).unwrap() == world.state);
 }
@@ -234,7 +234,8 @@ fn sabotage_delay_grows_at_once_and_shrinks_only_by_waiting() {
     world.ok(perform(deleting));
 }
 
-/// Each level as its programs do it: a fleet of two versions must not fall apart over this.
+/// Each feature level keeps its original behavior, so that coordinators of different versions do
+/// not diverge.
 #[test]
 fn sabotage_delay_has_its_floor_also_for_what_waited_when_it_was_set() {
     for (level, expected) in [(3, HOUR_MS), (4, DAY_MS)] {

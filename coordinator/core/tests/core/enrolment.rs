@@ -1,4 +1,4 @@
-//! Who gets certificates by tokens, and what makes them void.
+//! Tests for enrollment tokens, certificate renewal and revocation.
 
 use std::collections::BTreeMap;
 
@@ -15,7 +15,7 @@ const KEY: [u8; 32] = [8; 32];
 const OTHER_KEY: [u8; 32] = [9; 32];
 const ENDS: LogTime = LogTime::from_millis(90_000_000);
 
-/// One with an authority, and cluster 1 that was registered by hand.
+/// Returns a world with a CA and a manually registered cluster 1.
 fn world() -> World {
     let mut world = World::new();
     world.ok(Command::SetAuthority(SetAuthority {
@@ -105,7 +105,7 @@ fn enrolled(n: u8, generation: u32) -> Outcome {
     Outcome::Enrolled { cluster: Some(cluster(n)), generation }
 }
 
-/// Every command, for the frozen bytes.
+/// Returns a sample of every command for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     let many = EnrolGrant::Clusters { labels: labels() };
     let mut of_kubernetes = by_one_of_many(3, KEY, 3);
@@ -127,7 +127,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// One with a row of every kind.
+/// Returns a state with a row of every kind.
 pub(crate) fn state() -> State {
     let mut world = world();
     let many = EnrolGrant::Clusters { labels: labels() };
@@ -187,7 +187,7 @@ fn enroll_again_keeps_the_cluster_and_makes_the_old_certificates_void() {
     assert_eq!(world.ok(by_agent(2, OTHER_KEY, 1)), enrolled(1, 2));
     assert!(world.state.is_void(&agent(1), 1));
     assert_eq!(world.refused(renew(agent(1), 1, ENDS)), Refusal::CertificateVoid);
-    // A later token takes the place of an open one.
+    // A new token replaces an unredeemed one.
     world.ok(create(3, of_cluster(1, true)));
     world.ok(create(4, of_cluster(1, true)));
     assert_eq!(world.refused(by_agent(3, KEY, 1)), Refusal::EnrolTokenRefused);
@@ -273,7 +273,8 @@ fn revoke_makes_every_certificate_void_and_open_tokens_with_them() {
     let outcome = world.ok(by_agent(2, KEY, 1));
     assert_eq!(outcome, enrolled(1, 1));
     assert!(!world.state.is_void(&agent(1), 1));
-    // Others are not touched; coordinators are removed, and unknown clusters named.
+    // Other principals are unaffected. Revoking a coordinator, which must be removed instead, or an
+    // unknown cluster fails.
     assert!(!world.state.is_void(&agent(2), 0));
     let node = world.refused(revoke(PartyId::Coordinator(NodeId::new(2))));
     assert_eq!(node.code(), Code::InvalidArgument);
@@ -321,7 +322,7 @@ fn agents_of_many_clusters_wait_for_approval_and_come_no_more_than_counted() {
     let mut repeat = by_one_of_many(3, KEY, 3);
     repeat.candidate = cluster(66);
     assert_eq!(world.ok(Command::RedeemEnrolToken(Box::new(repeat))), pending(3), "asked again");
-    // Neither a name that is a cluster's, nor one that waits; and that uses nothing up.
+    // The name of an existing or pending cluster is rejected without consuming the token.
     for n in [1, 3] {
         let mut taken = by_one_of_many(3, OTHER_KEY, n);
         taken.candidate = cluster(50 + n);
@@ -334,7 +335,7 @@ fn agents_of_many_clusters_wait_for_approval_and_come_no_more_than_counted() {
     assert_eq!(world.ok(decide(3, true)), Outcome::EnrolmentDecided { approved: true });
     assert_eq!(world.ok(decide(3, true)), Outcome::EnrolmentDecided { approved: true });
     assert_eq!(world.state.cluster(&cluster(3)).unwrap().labels, labels());
-    // It comes for its certificate, also when the token is over meanwhile.
+    // An approved agent can fetch its certificate even after the token has expired.
     world.now_ms += HOUR_MS + 1;
     assert_eq!(world.ok(wait(3, KEY, 3)), enrolled(3, 1));
     assert_eq!(world.refused(wait(3, [7; 32], 3)), Refusal::EnrolTokenRefused);
@@ -352,7 +353,7 @@ fn an_agent_that_was_rejected_does_not_come_back_by_the_same_token() {
     assert_eq!(world.refused(wait(3, KEY, 3)), Refusal::EnrolTokenRefused);
     let now = LogTime::from_millis(world.now_ms);
     assert_eq!(world.state.enrolment(&[3; 32], &KEY, now), Some(Enrolment::Refused));
-    // Another one may have the name.
+    // Another agent can use the name.
     let mut other = by_one_of_many(3, OTHER_KEY, 3);
     other.candidate = cluster(4);
     world.ok(Command::RedeemEnrolToken(Box::new(other)));

@@ -1,4 +1,4 @@
-//! Holds, and what is known of the keys of deleted clusters.
+//! Tests for backup holds and for tracking the key erasure of deleted clusters.
 
 use coordinator_core::{
     AcknowledgeErasure, Actor, AddNode, BundleHome, Command, DecideAct, DelayedAct, FreezeTime,
@@ -32,7 +32,7 @@ fn ask() -> Command {
     Command::RequestAct(RequestAct { what: DelayedAct::DeleteCluster { cluster: cluster(1) } })
 }
 
-/// Level 3, with two clusters, the first of which has a point.
+/// Returns a world at feature level 3 with two clusters. The first has one backup.
 fn world() -> World {
     let mut world = World::with_first_point();
     world.ok(register(2));
@@ -40,7 +40,7 @@ fn world() -> World {
     world
 }
 
-/// Asks for the deletion of the first cluster, approves it, and waits until it is due.
+/// Requests and approves the deletion of the first cluster, and advances time until it is due.
 fn due(world: &mut World) -> LogIndex {
     let Outcome::ActRequested { act } = by(world, "ann", ask()) else { panic!("not requested") };
     by(world, "bob", Command::DecideAct(DecideAct { act, approve: true }));
@@ -52,7 +52,7 @@ fn perform(act: LogIndex) -> Command {
     Command::PerformAct(PerformAct { act })
 }
 
-/// Every command, for the frozen bytes.
+/// Returns a sample of every command for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     let until = LogTime::from_millis(1_800_000_000_000);
     let held = HoldPoint { cluster: cluster(1), sequence: seq(3), until };
@@ -62,7 +62,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// One with a hold, and with the account of a deleted cluster.
+/// Returns a state with a hold and the erasure record of a deleted cluster.
 pub(crate) fn state() -> State {
     let mut world = world();
     let act = due(&mut world);
@@ -111,13 +111,13 @@ fn hold_keeps_a_cluster_from_being_deleted_asked_for_before_or_after() {
     assert_eq!(by(&mut world, "ann", ask()), Outcome::Refused(Refusal::HoldStands));
     world.now_ms += 30 * DAY_MS;
     let act = due(&mut world);
-    // While it waits, somebody holds a point: nothing is done, and nothing is tried in vain.
+    // A hold placed during the delay blocks the deletion, which is not reported as due.
     let command = hold(&world, 1, DAY_MS);
     world.ok(command);
     assert_eq!(world.refused(perform(act)), Refusal::HoldStands);
     assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), []);
     assert!(world.state.cluster(&cluster(1)).is_some());
-    // Nor while nobody knows what time it is.
+    // Frozen log time also blocks the deletion.
     let jump = Jump { by_ms: 3_600_000, elapsed_known: true, nodes: nodes(&[1]) };
     world.now_ms += DAY_MS - 1;
     world.ok(Command::FreezeTime(FreezeTime { jump }));
@@ -160,7 +160,7 @@ fn erasure_is_accounted_for_by_every_coordinator_of_then() {
     let unknown = LogIndex::new(9999);
     assert_eq!(world.refused(acknowledge(unknown, 1)), Refusal::ActUnknown { act: unknown });
 
-    // From one that is removed nothing more is to be heard, and nobody takes that for an answer.
+    // A removed node is no longer awaited, but its removal does not count as an acknowledgment.
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(4) }));
     let (_, row) = world.state.erasures().next().unwrap();
     let silent: Vec<NodeId> = world.state.silent_on(row).collect();
@@ -199,7 +199,7 @@ fn erasure_names_the_keys_in_a_bucket_until_they_are_gone() {
     assert_eq!(left(&world), 0);
 }
 
-/// A fleet whose programs do not all know of it deletes as before.
+/// Below the required feature level, a deletion creates no erasure record.
 #[test]
 fn erasure_below_its_level_is_no_row() {
     let mut world = World::with_first_point();

@@ -1,4 +1,4 @@
-//! Findings.
+//! Tests for raising, clearing and listing findings.
 
 use coordinator_core::{
     ClearFinding, Command, Event, Field, FindingKey, Limit, Outcome, RaiseFinding, Refusal, Scope,
@@ -40,7 +40,7 @@ fn finding_keeps_its_beginning_while_it_is_raised_again() {
     assert_eq!(found.severity, Severity::Critical);
     assert_eq!(found.since, LogTime::from_millis(1_000_000));
     assert_eq!(found.last_seen, LogTime::from_millis(1_000_010));
-    // Cleared and raised anew, it begins anew.
+    // A finding that is cleared and raised again gets a new start time.
     let clear = Command::ClearFinding(ClearFinding { key: key(scope, "vault") });
     let applied = world.run(clear.clone());
     assert_eq!(applied.outcome, Outcome::FindingCleared { existed: true });
@@ -105,7 +105,7 @@ fn finding_fields_are_checked() {
     }
     let expect = Refusal::LimitReached { limit: Limit::Findings, have: 257, max: 256 };
     check(&world, raise(scope, "one more", Severity::Info), Err(expect));
-    // Raised again, or for another scope, it is no problem.
+    // The limit does not affect an existing finding or another scope.
     world.ok(raise(scope, "7", Severity::Info));
     world.ok(raise(Scope::Node(NodeId::new(1)), "one more", Severity::Info));
 }

@@ -1,5 +1,6 @@
-//! Frozen bytes: what version 1 wrote, every later version must read. The files in
-//! `tests/fixtures/v1` are never changed; a new command, outcome or row adds a line.
+//! Format compatibility tests: every later version must read the bytes that version 1 wrote.
+//!
+//! Never change existing lines in `tests/fixtures/v1`. A new command, outcome or row adds a line.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -20,7 +21,7 @@ use crate::scenario::{
     open_upload, proved, register, seq, session,
 };
 
-/// The lines `name: hex` of a file.
+/// Parses the `name: hex` lines of a fixture file.
 pub(crate) fn frozen(file: &str) -> BTreeMap<String, Vec<u8>> {
     let path = Path::new(env!("CARGO_MANIFEST_DIR")).join("tests/fixtures/v1").join(file);
     let text = std::fs::read_to_string(&path).unwrap_or_default();
@@ -32,7 +33,7 @@ pub(crate) fn frozen(file: &str) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// Every sample has its frozen line, and is still written to the same bytes.
+/// Asserts that every sample has a fixture line and still encodes to the same bytes.
 fn check_frozen(file: &str, samples: &[(String, Vec<u8>)]) {
     let frozen = frozen(file);
     let missing: Vec<String> = samples
@@ -55,7 +56,7 @@ fn jump_back() -> Jump {
     Jump { by_ms: -300_001, elapsed_known: false, nodes: nodes(&[]) }
 }
 
-/// At least one request of every command, with and without a session.
+/// Returns at least one request for every command, some with a session and some without.
 pub(crate) fn requests() -> Vec<(String, Request)> {
     let mut world = World::with_first_point();
     let upload = world.open(1);
@@ -213,7 +214,8 @@ pub(crate) fn requests() -> Vec<(String, Request)> {
         ("freeze_time-stopped", Command::FreezeTime(FreezeTime { jump: jump_back() })),
         ("confirm_time", Command::ConfirmTime(ConfirmTime)),
     ];
-    // Numbers of their own, so that no other command moves them.
+    // These groups use separate number ranges, so that adding another command does not renumber
+    // them.
     let joining = [
         ("set_authority", set_authority()),
         ("create_join_token", create_join_token(3)),
@@ -263,7 +265,7 @@ fn redeem_join_token(number: u8) -> Command {
     Command::RedeemJoinToken(RedeemJoinToken { token: [number; 32], key: [8; 32] })
 }
 
-/// Every outcome, with every refusal and every word in one.
+/// Returns every outcome, including every refusal with each value of its nested enums.
 pub(crate) fn outcomes() -> Vec<(String, Outcome)> {
     let index = LogIndex::new(77);
     let time = LogTime::from_millis(1_700_000_000_000);
@@ -479,7 +481,7 @@ pub(crate) fn refusals() -> Vec<(String, Refusal)> {
     refusals
 }
 
-/// A small state with a row of every kind.
+/// Returns a small state with a row of every kind.
 pub(crate) fn state() -> State {
     let mut world = World::with_first_point();
     world.ok(register(2));
@@ -502,7 +504,7 @@ pub(crate) fn state() -> State {
     world.state
 }
 
-/// One with nodes that came and went, in the middle of a change.
+/// Returns a state with added and removed nodes and a membership change in progress.
 pub(crate) fn state_of_members() -> State {
     let mut world = World::with_first_point();
     let add = |name: &str| {
@@ -517,7 +519,7 @@ pub(crate) fn state_of_members() -> State {
     world.state
 }
 
-/// One that a snapshot is being brought into.
+/// Returns a state with a snapshot restore in progress.
 pub(crate) fn state_of_restore() -> State {
     let mut world = World::empty();
     world.ok(init_fleet());
@@ -527,12 +529,12 @@ pub(crate) fn state_of_restore() -> State {
     world.state
 }
 
-/// One that a snapshot was brought into.
+/// Returns a state restored from a snapshot.
 pub(crate) fn state_restored() -> State {
     crate::restore::restored(&World::with_first_point().state, &[1, 2, 9]).state
 }
 
-/// One that a forced recovery left with node 1 alone.
+/// Returns a state in which a forced recovery left only node 1.
 pub(crate) fn state_recovered() -> State {
     let mut world = World::with_first_point();
     world.voters = nodes(&[1]);
@@ -545,7 +547,7 @@ pub(crate) fn state_recovered() -> State {
     })));
     world.state
 }
-/// One on its way into the bucket, with scheduled snapshots.
+/// Returns a state with a migration to the bucket in progress and with scheduled snapshots.
 pub(crate) fn state_of_bucket() -> State {
     let mut world = World::with_first_point();
     world.ok(crate::bucket::begin(BundleHome::Bucket));
@@ -569,7 +571,7 @@ pub(crate) fn state_of_bucket() -> State {
     world.state
 }
 
-/// One with a certificate authority, and with tokens open and redeemed.
+/// Returns a state with a CA and with both redeemed and unredeemed join tokens.
 pub(crate) fn state_of_joining() -> State {
     let mut world = World::new();
     world.ok(set_authority());
@@ -579,7 +581,7 @@ pub(crate) fn state_of_joining() -> State {
     world.state
 }
 
-/// One at level 2 whose time is frozen.
+/// Returns a state at feature level 2 with frozen log time.
 pub(crate) fn state_raised_and_frozen() -> State {
     let mut world = World::new();
     world.ok(Command::FreezeTime(FreezeTime { jump: jump() }));
@@ -601,7 +603,8 @@ fn frozen_requests_of_version_1_are_read_and_written() {
     for (name, request) in &samples {
         assert_eq!(&codec::decode_request(&frozen[name]).unwrap(), request, "{name}");
     }
-    // Every command is among them: a new one does not compile here until it is counted.
+    // Every command needs a sample. The exhaustive match fails to compile until a new command is
+    // listed.
     let mut seen = [false; 53];
     for (_, request) in &samples {
         seen[match &request.command {
@@ -672,7 +675,7 @@ fn frozen_outcomes_of_version_1_are_read_and_written() {
     for (name, outcome) in &samples {
         assert_eq!(&codec::decode_outcome(&frozen[name]).unwrap(), outcome, "{name}");
     }
-    // Every outcome and refusal has its number, the second byte after version and tag.
+    // Every outcome kind has a sample. Its number is the byte after the version and the tag.
     let kinds: std::collections::BTreeSet<u8> =
         samples.iter().map(|(_, outcome)| codec::encode_outcome(outcome)[2]).collect();
     assert_eq!(

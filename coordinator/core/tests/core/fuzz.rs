@@ -1,13 +1,14 @@
-//! Every decoder of the coordinators' bytes against bytes that nobody wrote: frozen samples cut,
-//! spliced and flipped. Nothing may panic or take memory without end, and what is taken must be what
-//! an encoder writes. A bounded run of a stable fuzzer, in every build; `PROPTEST_CASES=1000000
-//! cargo test -p coordinator-core fuzz` runs it as long as one likes.
+//! Fuzz tests for the coordinator's decoders, using truncated, spliced and bit-flipped fixtures.
+//!
+//! A decoder must not panic or allocate without bound, and must accept only bytes that an encoder
+//! produces. Every test run executes a bounded number of cases on stable Rust. For a longer run,
+//! use `PROPTEST_CASES=1000000 cargo test -p coordinator-core fuzz`.
 
 use coordinator_core::codec;
 use proptest::prelude::*;
 use proptest::sample::Index;
 
-/// One change of a sample.
+/// A single mutation of a sample.
 #[derive(Debug, Clone)]
 enum Edit {
     Flip(Index, u8),
@@ -87,7 +88,8 @@ proptest! {
                 let read = bytes.len() - rest.len();
                 let mut written = Vec::new();
                 codec::write_state(&state, &mut written).unwrap();
-                // Rows may stand in another order than they are written in.
+                // The input may order its rows differently from the encoder, so compare only the
+                // lengths.
                 prop_assert_eq!(written.len(), read);
             }
             Ok(())

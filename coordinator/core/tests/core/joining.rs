@@ -1,4 +1,4 @@
-//! The certificate authority in the state, and the one-time tokens by which coordinators join.
+//! Tests for the replicated CA and for the one-time tokens with which coordinators join.
 
 use coordinator_core::{
     AddNode, Command, CreateJoinToken, Outcome, RedeemJoinToken, Refusal, RemoveNode, SetAuthority,
@@ -72,7 +72,7 @@ fn join_token_admits_one_node_once_for_one_key() {
     let refused = world.refused(Command::CreateJoinToken(other));
     assert_eq!(refused, Refusal::JoinTokenRefused);
 
-    // Guessed.
+    // A guessed token is rejected.
     assert_eq!(world.refused(redeem(5, KEY)), Refusal::JoinTokenRefused);
     assert_eq!(world.ok(redeem(4, KEY)), added(4));
     assert_eq!(world.ok(redeem(4, KEY)), added(4), "a lost answer");
@@ -81,7 +81,7 @@ fn join_token_admits_one_node_once_for_one_key() {
     let row = world.state.nodes().next().unwrap();
     assert_eq!((row.name.as_str(), row.address.as_str()), ("joins-4", "10.0.0.4:7401"));
 
-    // A removed node is not let in again by its old token, and its id does not come back.
+    // A removed node cannot rejoin with its old token, and its ID is not reused.
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(4) }));
     assert_eq!(world.refused(redeem(4, KEY)), Refusal::JoinTokenRefused);
     let mut anew = token(6);
@@ -102,7 +102,7 @@ fn join_token_ends_with_its_time() {
     world.now_ms += 1;
     assert_eq!(world.refused(redeem(4, KEY)), Refusal::JoinTokenRefused);
     assert_eq!(world.refused(redeem(5, KEY)), Refusal::JoinTokenRefused, "also the repeat");
-    // Forgotten with the next one, so that their number is bounded by time.
+    // Creating a token deletes the expired ones, so they do not accumulate.
     assert_eq!(world.state.join_tokens().count(), 2);
     world.ok(create(6));
     assert_eq!(world.state.join_tokens().count(), 1);
@@ -133,7 +133,7 @@ fn join_names_are_of_one_node_and_well_formed() {
         change(&mut bad);
         assert_eq!(world.refused(Command::CreateJoinToken(bad)).code(), Code::InvalidArgument);
     }
-    // Ids lie behind those of all voters.
+    // A new ID is higher than that of every voter.
     world.voters = nodes(&[1, 2, 9]);
     world.ok(create(9));
     assert_eq!(world.ok(redeem(9, KEY)), added(10));

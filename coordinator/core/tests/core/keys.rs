@@ -1,5 +1,5 @@
-//! What the state says of keys: the recovery key's successor and the wraps that follow it, lineages,
-//! orders, and shares that were shown.
+//! Tests for key management in the replicated state: recovery key rotation, replacement of wrapped
+//! keys, lineages, rotation orders and share attestations.
 
 use coordinator_core::{
     ATTEST_MS, AddedBundle, ApproveLineage, AttestShare, BeginLineage, Command, Content,
@@ -16,13 +16,13 @@ use crate::scenario::{
     Draft, FLEET, World, bundle, check, cluster, lease, nodes, public_key, seq, signing_key,
 };
 
-/// The recovery key of a world whose key can sign.
+/// Returns a recovery public key and its matching signing key.
 fn recovery(n: u8) -> (RecoveryPublicKey, SigningKey) {
     let key = SigningKey::from_bytes(&[n; 32]);
     (RecoveryPublicKey { hpke: [n; 32], signing: key.verifying_key().to_bytes() }, key)
 }
 
-/// A world with two points: the first has `k1`, `w1`, the second keeps them.
+/// Returns a world with two backups. The first adds `k1` and `w1`, and the second inherits them.
 fn world() -> World {
     let mut world = World::empty();
     world.ok(Command::InitFleet(coordinator_core::InitFleet {
@@ -62,7 +62,8 @@ fn rotate(from: u8, to: u8) -> Command {
     }))
 }
 
-/// New wraps of `key_bundle`, sealed to recovery key `to`, as the file `label`.
+/// Returns new wrapped keys for `key_bundle`, encrypted to recovery key `to`, as the bundle
+/// `label`.
 fn wraps(world: &World, id: LeaseId, key_bundle: BundleId, to: u8, label: &str) -> AddedBundle {
     let mut draft = Draft::unchanged(world, 1);
     draft.statement_signer = None;
@@ -90,7 +91,8 @@ fn refused(problem: KeysProblem) -> Refusal {
     Refusal::KeysRefused { problem }
 }
 
-/// The state is what its own bytes say, also of what points need.
+/// Asserts that the state, including each backup's required bundles, survives an encoding round
+/// trip.
 fn assert_round_trip(world: &World) {
     let mut bytes = Vec::new();
     codec::write_state(&world.state, &mut bytes).unwrap();
@@ -101,10 +103,10 @@ fn assert_round_trip(world: &World) {
 fn invariant_k3_only_the_fleets_recovery_key_names_its_successor() {
     let world = world();
     check(&world, rotate(1, 2), Ok(Outcome::RecoveryRotated { generation: 1 }));
-    // A coordinator that offers a key of its own, signed by itself.
+    // A coordinator offers a successor signed with its own key.
     check(&world, rotate(2, 3), Err(refused(KeysProblem::NotSignedByFormer)));
     assert_eq!(refused(KeysProblem::NotSignedByFormer).code(), Code::BadSignature);
-    // A signature for another successor.
+    // The signature covers a different successor.
     let Command::Keys(command) = rotate(1, 2) else { unreachable!() };
     let KeysCommand::RotateRecovery(mut command) = *command else { unreachable!() };
     command.successor = recovery(3).0;
@@ -122,14 +124,15 @@ fn invariant_k3_only_the_fleets_recovery_key_names_its_successor() {
 #[test]
 fn key_rotation_renews_every_wraps_file_and_is_over_only_then() {
     let mut world = world();
-    // Without a rotation there is nothing to finish.
+    // Finishing is a no-op when no rotation is in progress.
     check(&world, keys(KeysCommand::FinishRotation), Ok(Outcome::KeysNoted { new: false }));
     assert_eq!(world.state.wraps_owed().count(), 0);
     world.ok(rotate(1, 2));
     assert_eq!(world.state.key_bundles_owed(&cluster(1)), [(bundle("k1"), seq(1))]);
     check(&world, keys(KeysCommand::FinishRotation), Err(refused(KeysProblem::WrapsLeft)));
 
-    // An agent that has not heard of the new key yet may go on with the old one: then it owes more.
+    // An agent that does not know the new key yet can still use the old one, but then has more key
+    // bundles to rewrap.
     let id = world.open(1);
     let mut late = Draft::repack(&world, 1, id);
     for letter in ['k', 'w'] {
@@ -141,7 +144,7 @@ fn key_rotation_renews_every_wraps_file_and_is_over_only_then() {
     assert_eq!(other.state.key_bundles_owed(&cluster(1)), owed);
 
     let added = wraps(&world, id, bundle("k1"), 2, "w1-new");
-    // The old key is no way forward.
+    // A replacement encrypted to the old key is rejected.
     let old = wraps(&world, id, bundle("k1"), 1, "w1-old");
     let mismatch =
         Refusal::HeaderMismatch { bundle: bundle("w1-old"), field: HeaderField::RecoveryKey };
@@ -152,12 +155,12 @@ fn key_rotation_renews_every_wraps_file_and_is_over_only_then() {
     check(&world, command, Err(refused(KeysProblem::WrapsUnknown)));
     let elsewhere = wraps(&world, id, bundle("k9"), 2, "w1-new");
     check(&world, replace(id, bundle("k1"), elsewhere), Err(of_other));
-    // A reader was told the old name.
+    // A read lease still refers to the old bundle ID.
     let mut read = world.clone();
     read.open_read(1, lease(77), 1);
     let command = replace(id, bundle("k1"), added.clone());
     check(&read, command.clone(), Err(refused(KeysProblem::WrapsInUse)));
-    // On one of three nodes it is not durable (B1).
+    // A bundle on one of three nodes is not durable (B1).
     let few = AddedBundle { holders: nodes(&[1]).into_iter().collect(), ..added.clone() };
     let not_durable = Refusal::BundleNotDurable { bundle: bundle("w1-new"), have: 1, need: 2 };
     check(&world, replace(id, bundle("k1"), few), Err(not_durable));
@@ -177,7 +180,7 @@ fn key_rotation_renews_every_wraps_file_and_is_over_only_then() {
     assert!(world.state.is_rotating());
     world.ok(keys(KeysCommand::FinishRotation));
     assert!(!world.state.is_rotating());
-    // From here on the old key is a stranger's.
+    // The old key is rejected from now on.
     let id = world.open(1);
     let mut late = Draft::repack(&world, 1, id);
     for letter in ['k', 'w'] {
@@ -192,7 +195,8 @@ fn key_rotation_renews_every_wraps_file_and_is_over_only_then() {
     check(&world, rotate(2, 3), Ok(Outcome::RecoveryRotated { generation: 2 }));
 }
 
-/// Points whose wraps alone were replaced before by a commit, and points that dropped the key bundle.
+/// Covers backups whose wrapped keys an earlier commit replaced, and backups that dropped the key
+/// bundle.
 #[test]
 fn key_rotation_keeps_what_each_point_needs() {
     let mut world = world();
@@ -220,7 +224,7 @@ fn key_rotation_keeps_what_each_point_needs() {
     }
     assert_eq!(world.state.bundle(&bundle("w1-new")).unwrap().points, 3);
     assert_eq!(world.state.key_bundles_owed(&cluster(1)), [(bundle("k4"), seq(4))]);
-    // The next commit goes on from there.
+    // The next commit builds on the updated backups.
     world.commit_delta(1);
     assert_round_trip(&world);
 }
@@ -241,7 +245,8 @@ pub(crate) fn begin(world: &World, n: u8, lineage: u32, key: &SigningKey) -> Com
     }))
 }
 
-/// The next point of cluster 1 in `lineage`, everything new, signed by `key`.
+/// Returns a draft for the next backup of cluster 1 in `lineage`, with all bundles new and signed
+/// by `key`.
 fn anew(world: &World, id: LeaseId, lineage: u32, key: &SigningKey) -> Draft {
     let mut draft = Draft::repack(world, 1, id);
     for letter in ['c', 'm', 'k', 'w'] {
@@ -281,7 +286,8 @@ fn a_lost_kek_begins_a_lineage_under_the_same_signing_key() {
 fn invariant_k3_points_of_a_new_signing_key_are_unproved_until_an_operator_approves_it() {
     let mut world = world();
     let new = signing_key(9);
-    // Whoever has only the agent's certificate cannot name a key that is not his.
+    // The agent's certificate alone is not enough: the caller must hold the signing key that it
+    // names.
     let Command::Keys(command) = begin(&world, 1, 1, &new) else { unreachable!() };
     let KeysCommand::BeginLineage(mut command) = *command else { unreachable!() };
     command.signing_key = public_key(&signing_key(8));
@@ -338,7 +344,8 @@ fn invariant_k3_points_of_a_new_signing_key_are_unproved_until_an_operator_appro
     assert_round_trip(&world);
 }
 
-/// Each level as its programs do it: a fleet of two versions must not fall apart over this.
+/// Each feature level keeps its original behavior, so that coordinators of different versions do
+/// not diverge.
 #[test]
 fn invariant_k3_a_signing_key_that_an_operator_replaced_does_not_come_back_by_itself() {
     for (level, comes_back) in [(3, true), (4, false)] {
@@ -346,7 +353,7 @@ fn invariant_k3_a_signing_key_that_an_operator_replaced_does_not_come_back_by_it
         world.ok(Command::RaiseLevel(RaiseLevel { to: Level::new(level) }));
         let (old, new) = (signing_key(1), signing_key(9));
         let approved = |lineage, approved| Ok(Outcome::LineageBegun { lineage, approved });
-        // Given up by nobody yet, it is still the cluster's.
+        // The old key stays valid for the cluster until a user approves its replacement.
         world.ok(begin(&world, 1, 1, &new));
         check(&world, begin(&world, 1, 2, &old), approved(2, true));
         world.ok(begin(&world, 1, 2, &old));
@@ -370,7 +377,7 @@ fn orders_for_keys_are_kept_until_the_agent_fulfilled_them() {
     check(&world, order(true, false), Ok(Outcome::KeysOrdered { kek: 1, dek: 0 }));
     assert_eq!(world.clone().refused(order(false, false)).code(), Code::InvalidArgument);
     world.ok(order(true, false));
-    // Not done yet: the same one.
+    // Repeating an unfulfilled order does not create a new one.
     check(&world, order(true, true), Ok(Outcome::KeysOrdered { kek: 1, dek: 1 }));
     assert_eq!(world.clone().refused(record(&world, 2, 0)).code(), Code::InvalidArgument);
     check(&world, record(&world, 1, 0), Ok(Outcome::KeysNoted { new: true }));
@@ -422,12 +429,12 @@ fn holders_who_do_not_show_their_shares_are_missed_after_180_days() {
     let found = world.state.attested(LogTime::from_millis(world.now_ms));
     assert_eq!((found.holders, found.threshold), (3, 3));
     assert_round_trip(&world);
-    // Shares of another key say nothing of this one.
+    // Attestations of the previous key's shares do not apply to the new key.
     world.ok(rotate(1, 2));
     assert_eq!(world.state.attests().count(), 0);
 }
 
-/// Commands, each at least once, for the frozen bytes.
+/// Returns a sample of every command for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     let world = world();
     let order = OrderKeys { cluster: cluster(1), kek: true, dek: false };
@@ -449,7 +456,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// A state with a row of each kind that is about keys.
+/// Returns a state with every kind of key-related row.
 pub(crate) fn state() -> coordinator_core::State {
     let mut world = world();
     world.ok(rotate(1, 2));

@@ -1,4 +1,4 @@
-//! Leases: what they pin and how they end (B2).
+//! Tests for upload and read leases: bundle pinning, renewal and expiry (invariant B2).
 
 use coordinator_core::{
     Command, EndReadLease, EndUpload, Event, ExpireLeases, Field, LeaseEnd, Limit, OpenReadLease,
@@ -34,7 +34,7 @@ fn upload_opens_on_the_head() {
     let applied = world.run(open_upload(1, epoch, lease(9), seq(1)));
     assert_eq!(applied.outcome, opened);
     assert_eq!(applied.events, [Event::UploadOpened { lease: lease(9), cluster: cluster(1) }]);
-    // Once more is the same: index and expiry are those of the first time.
+    // A retry returns the original index and expiry.
     world.now_ms += 5;
     check(&world, open_upload(1, epoch, lease(9), seq(1)), Ok(opened));
     for parent in [0, 2, u64::MAX] {
@@ -42,7 +42,7 @@ fn upload_opens_on_the_head() {
         let expect = Refusal::StaleHead { cluster: cluster(1), offered, head: seq(1) };
         check(&world, open_upload(1, epoch, lease(8), seq(parent)), Err(expect));
     }
-    // Before the first point there is no manifest.
+    // The first backup has no parent manifest.
     let mut world = World::new();
     let Outcome::UploadOpened { parent_manifest, .. } =
         world.ok(open_upload(1, epoch, lease(9), seq(0)))
@@ -143,7 +143,7 @@ fn read_opens_on_any_point_there_is() {
     check(&world, open_read(5, lease(8), 1), Err(expect));
 }
 
-/// Invariant B2: points, uploads and reads keep what they need.
+/// Invariant B2: the bundles that backups, uploads and reads depend on are retained.
 #[test]
 fn invariant_b2_what_a_point_or_lease_needs_is_needed() {
     let mut world = World::with_first_point();
@@ -151,7 +151,7 @@ fn invariant_b2_what_a_point_or_lease_needs_is_needed() {
         assert!(world.state.is_needed(&bundle(label)), "{label}");
     }
     assert!(!world.state.is_needed(&bundle("nowhere")));
-    // Each lease by itself pins all of its point, as the rows show.
+    // Each lease pins all bundles of its backup.
     world.ok(open_upload(1, Epoch::new(1), lease(9), seq(1)));
     world.open_read(1, lease(8), 1);
     let needs = &world.head(1).unwrap().needs;
@@ -162,7 +162,7 @@ fn invariant_b2_what_a_point_or_lease_needs_is_needed() {
     assert_eq!(world.state.lease_cluster(&lease(7)), None);
 }
 
-/// Invariant B2: an end is a log entry and never a clock.
+/// Invariant B2: only a log entry ends a lease; the passage of time does not.
 #[test]
 fn invariant_b2_leases_end_by_log_entries_only() {
     let mut world = World::with_first_point();
@@ -182,7 +182,7 @@ fn invariant_b2_leases_end_by_log_entries_only() {
     assert!(!world.state.lease_live(&lease(9)) && !world.state.lease_live(&lease(8)));
 }
 
-/// Invariant B2: the leader's look at the clock is looked at again in the log.
+/// Invariant B2: applying the entry rechecks the leader's decision that a lease has expired.
 #[test]
 fn invariant_b2_a_lease_that_is_not_due_is_not_ended() {
     let mut world = World::with_first_point();
@@ -190,7 +190,7 @@ fn invariant_b2_a_lease_that_is_not_due_is_not_ended() {
     world.open_read(1, lease(8), 1);
     let both = [lease(9), lease(8)];
     check(&world, expire(&both), Ok(Outcome::Expired { ended: 0, skipped: 2 }));
-    // Due, but renewed before the expiry came through the log.
+    // The leases are due, but are renewed before the expiry entry is applied.
     world.now_ms += HOUR_MS;
     assert_eq!(world.state.leases_due(LogTime::from_millis(world.now_ms)), both);
     assert_eq!(world.state.leases_due(LogTime::from_millis(world.now_ms - 1)), []);
@@ -199,7 +199,7 @@ fn invariant_b2_a_lease_that_is_not_due_is_not_ended() {
         assert_eq!(world.ok(renew(id)), Outcome::LeaseRenewed { lease: id, expires });
     }
     check(&world, expire(&both), Ok(Outcome::Expired { ended: 0, skipped: 2 }));
-    // A leader with a clock behind does not turn time back.
+    // A leader with a slow clock does not move log time backward.
     world.now_ms += HOUR_MS;
     check(&world, expire(&both), Ok(Outcome::Expired { ended: 2, skipped: 0 }));
     world.ok(renew(lease(9)));
@@ -228,7 +228,7 @@ fn uploads_and_reads_end_when_asked() {
         );
     }
     world.open_read(1, lease(7), 1);
-    // One kind's end does not end the other kind.
+    // Ending an upload does not end a read lease with that ID.
     check(
         &world,
         end_upload(lease(7), UploadEnd::Failed),

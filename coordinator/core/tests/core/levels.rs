@@ -1,4 +1,4 @@
-//! The active level: nothing above it is applied, and it only rises.
+//! Tests for the active feature level, which only rises and blocks commands of higher levels.
 
 use coordinator_core::codec::{self, DecodeError};
 use coordinator_core::{Command, ConfirmTime, Event, Outcome, RaiseLevel, Refusal, State};
@@ -45,7 +45,8 @@ fn level_never_falls_and_needs_no_fleet() {
     assert!(world.state.fleet().is_none());
 }
 
-/// What a release froze stays at its level for ever: an older program reads exactly these.
+/// A released command never changes its level, because older versions read exactly this set of
+/// commands.
 #[test]
 fn level_of_each_command_is_frozen() {
     let of_two = ["raise_level", "freeze_time", "freeze_time-stopped", "confirm_time"];
@@ -53,14 +54,14 @@ fn level_of_each_command_is_frozen() {
         let tag = codec::encode_request(&request);
         let expected = if of_two.contains(&name.as_str()) { TWO } else { request.command.level() };
         assert_eq!(request.command.level(), expected, "{name}: {tag:02x?}");
-        // Commands of level 1 have the tags up to 35, carry no bundle, and hold no backup.
+        // Level 1 commands have tags up to 35, and have no inline bundles or backup holds.
         let is_extended = ["commit_point-carried", "raise_finding-held"].contains(&name.as_str());
         let is_old = command_tag(&tag) <= 35 && !is_extended;
         assert_eq!(request.command.level() == ONE, is_old, "{name}");
     }
 }
 
-/// The tag of the last field of a request, which is its command.
+/// Returns the tag of a request's last field, which is its command.
 fn command_tag(encoded: &[u8]) -> u64 {
     let mut rest = &encoded[1..];
     loop {
@@ -120,7 +121,7 @@ fn level_has_one_form() {
     world.now_ms = 0;
     let mut second = state_bytes(&world.state);
     assert!(second.len() > first.len(), "the first level is not written");
-    // The meta row ends with tag 19 and the level; the end row has eight bytes.
+    // The meta row ends with tag 19 and the level. The end row that follows is eight bytes long.
     let at = second.len() - 9;
     assert_eq!(second[at], 2);
     for (level, is_unknown) in [(1, false), (0, true)] {

@@ -1,5 +1,6 @@
-//! Tests of the replicated state through its one door, `apply`. Each invariant has a function of
-//! its own, named after it, that fails when the check is taken out of the product.
+//! Tests of the replicated state through its only entry point, `apply`.
+//!
+//! Each invariant has a test named after it, which fails if the corresponding check is removed.
 
 mod audit;
 mod bucket;

@@ -1,4 +1,4 @@
-//! Who belongs to the fleet's coordinators, and how voters change (invariant B1).
+//! Tests for coordinator membership and voter changes (invariant B1).
 
 use coordinator_core::{
     AddNode, BeginChange, Command, MoveNode, NodeState, Outcome, RecordHolders, Refusal,
@@ -42,7 +42,7 @@ fn membership_ids_are_given_out_once() {
     world.ok(Command::RemoveNode(RemoveNode { node: NodeId::new(5) }));
     assert_eq!(world.ok(add("five", 5)), added(6), "a removed id does not come back");
     assert!(world.state.was_removed(NodeId::new(5)));
-    // A member that Raft knows, and that has no row here, has an id too.
+    // New IDs also skip Raft members that have no row in the state.
     world.voters = nodes(&[1, 2, 9]);
     assert_eq!(world.ok(add("ten", 10)), added(10));
     let taken = Refusal::NodeNameTaken { name: "four".to_owned(), node: NodeId::new(4) };
@@ -55,8 +55,8 @@ fn membership_ids_are_given_out_once() {
     }
 }
 
-/// With the bundles in a bucket no node holds any, and one that lost its disk must be known all the
-/// same.
+/// Nodes hold no bundles when bundles are in a bucket, but a node that lost its disk must still be
+/// recognized.
 #[test]
 fn membership_knows_a_voter_that_was_added_without_a_bundle_on_it() {
     let mut world = World::new();
@@ -97,7 +97,7 @@ fn membership_changes_one_voter_at_a_time() {
         world.refused(Command::RemoveNode(RemoveNode { node })),
         Refusal::NodeVotes { node }
     );
-    // Given up before it was sealed, it never was.
+    // A change that ends before it is sealed has no effect.
     assert_eq!(world.ok(world.end()), Outcome::ChangeEnded { done: false });
     world.ok(change(&[1, 2, 3, 5]));
     world.ok(world.seal());
@@ -108,16 +108,16 @@ fn membership_changes_one_voter_at_a_time() {
     world.next_voters = None;
     assert_eq!(world.ok(world.end()), Outcome::ChangeEnded { done: true });
     assert!(world.state.change().is_none());
-    // Who votes is not taken in anew under the same id, whatever became of its disk.
+    // A voter cannot be added again under the same ID, even if it lost its disk.
     let node = NodeId::new(5);
     assert_eq!(world.refused(add("five", 5)), Refusal::NodeVotes { node });
-    // A change that is over cannot be sealed or ended for another.
+    // The end command of a finished change does not apply to a later change.
     let old = world.end();
     world.ok(change(&[1, 2, 5]));
     assert_ne!(world.end(), old);
     assert_eq!(world.refused(old), Refusal::NoChange);
     world.ok(world.end());
-    // While Raft is between two sets, nothing begins.
+    // No change can begin during Raft joint consensus.
     world.next_voters = Some(nodes(&[1, 2, 3]));
     assert_eq!(world.refused(change(&[1, 2, 3])), Refusal::ChangeUnderWay);
 }
@@ -125,7 +125,7 @@ fn membership_changes_one_voter_at_a_time() {
 #[test]
 fn invariant_b1_voters_change_only_when_the_new_majority_has_every_bundle() {
     let mut world = World::with_first_point();
-    // Three holders of three voters; of five voters three are needed, of six four.
+    // Each bundle has three holders. Five voters need three, and six voters need four.
     world.voters = nodes(&[1, 2, 3, 4, 5]);
     world.ok(add("six", 6));
     world.ok(change(&[1, 2, 3, 4, 5, 6]));
@@ -146,12 +146,13 @@ fn invariant_b1_after_the_seal_commits_need_both_majorities() {
     world.ok(add("four", 4));
     world.ok(change(&[1, 2, 3, 4]));
     let lease = world.open(1);
-    // Before the seal the old voters decide, so that a slow newcomer holds up nobody.
+    // Until the change is sealed, only the old voters count, so a slow new node does not block
+    // commits.
     let mut draft = Draft::delta(&world, 1, lease);
     draft.bundle('m').holders = vec![1, 2];
     let mut ahead = world.clone();
     ahead.ok(draft.command());
-    // After it two of three are not enough: they are no majority of four.
+    // After sealing, two holders are not enough, because they are not a quorum of four.
     world.ok(holds(4, &ALL));
     world.ok(world.seal());
     let refusal = world.refused(draft.command());
@@ -169,7 +170,7 @@ fn invariant_b1_a_node_that_goes_takes_its_copies_with_it() {
         absent: vec![bundle("c1")],
         home: proto_types::LogIndex::new(0),
     }));
-    // Without 3, only 2 of {1, 2} has it.
+    // Without node 3, only node 2 holds the bundle.
     world.ok(removal(&[1, 2], 3));
     let refusal = world.refused(world.seal());
     assert!(matches!(refusal, Refusal::BundleNotDurable { have: 1, need: 2, .. }), "{refusal:?}");
@@ -182,7 +183,7 @@ fn invariant_b1_a_node_that_goes_takes_its_copies_with_it() {
     assert!(world.state.bundles().all(|(_, row)| !row.holders.contains(&gone)));
     let row = world.state.nodes().find(|row| row.id == gone).unwrap();
     assert_eq!(row.state, NodeState::Removed);
-    // And it does not come back under this id.
+    // The removed node cannot rejoin under the same ID.
     assert_eq!(world.refused(change(&[1, 2, 3])), Refusal::NodeWasRemoved { node: gone });
 }
 

@@ -1,5 +1,6 @@
-//! Random commands, valid and spoilt, on a fleet of two clusters. After each one every invariant
-//! is looked at, each by a function of its own, from the rows alone.
+//! Property tests that apply random valid and invalid commands to a fleet of two clusters.
+//!
+//! After each command, a separate function checks each invariant using only the state's rows.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -21,7 +22,7 @@ use crate::scenario::{
     Draft, HOUR_MS, World, cluster, dek, instance, lease, open_read, open_upload, seq, session,
 };
 
-/// One step; numbers are taken modulo what there is to choose from.
+/// One random step. Indexes are taken modulo the number of available choices.
 #[derive(Debug, Clone)]
 enum Action {
     Acquire { n: u8, who: u8 },
@@ -81,12 +82,12 @@ fn action() -> impl Strategy<Value = Action> {
     ]
 }
 
-/// With which session and number, if any.
+/// Generates an optional session ID and request number.
 fn sender() -> impl Strategy<Value = Option<(u8, u8)>> {
     prop_oneof![2 => Just(None), 1 => (1..3_u8, 1..70_u8).prop_map(Some)]
 }
 
-/// The command of an action in this world; `None` where the action is about the world itself.
+/// Returns the command for an action, or `None` if the action only changes the test world.
 fn command(world: &mut World, action: &Action) -> Option<Command> {
     Some(match *action {
         Action::Acquire { n, who } => {
@@ -98,7 +99,7 @@ fn command(world: &mut World, action: &Action) -> Option<Command> {
             open_upload(n, world.epoch(n), lease(id), parent)
         }
         Action::Commit { n, lease: id, repack, spoil } => {
-            // Mostly the lease of a live upload, so that many commits go through.
+            // Prefer the lease of a live upload, so that many commits succeed.
             let of_cluster = cluster(n);
             let live: Vec<LeaseId> =
                 world.state.uploads_of(&of_cluster).map(|(id, _)| *id).collect();
@@ -211,7 +212,7 @@ fn draft(world: &World, n: u8, lease: LeaseId, repack: bool) -> Draft {
     }
 }
 
-/// What was announced of it is in the bucket, and nowhere else.
+/// Marks the draft's announced bundles as stored only in the bucket.
 fn into_bucket(world: &World, lease: Option<LeaseId>, draft: &mut Draft) {
     let Some(upload) = lease.and_then(|lease| world.state.upload(&lease)) else { return };
     for bundle in draft.bundles.values_mut() {
@@ -247,7 +248,7 @@ fn finding_key(n: u8, subject: u8) -> FindingKey {
     }
 }
 
-/// What stood before a step, and what the step did.
+/// One applied request, with its result and the states before and after it.
 struct Step<'a> {
     before: &'a State,
     after: &'a State,
@@ -278,7 +279,7 @@ impl Step<'_> {
         assert!(self.after.log_time() >= self.request.time);
     }
 
-    /// Invariant B3, the state's side.
+    /// Invariant B3, as far as it concerns the replicated state.
     fn committed_points_never_change(&self) {
         for n in [1, 2] {
             for point in self.before.points(&cluster(n)) {
@@ -339,8 +340,9 @@ impl Step<'_> {
         }
     }
 
-    /// Invariant B2 in the bucket: no object that a point or a live upload has is ever to be
-    /// deleted, none is forgotten before somebody said that it is deleted, and no name comes twice.
+    /// Invariant B2 for the bucket: an object that a backup or live upload uses is never scheduled
+    /// for deletion, an object is tracked until its deletion is reported, and names are never
+    /// reused.
     fn objects_are_deleted_only_when_nobody_needs_them(&self) {
         let doomed = |state: &State| state.objects_to_delete().collect::<BTreeSet<_>>();
         let (before, after) = (doomed(self.before), doomed(self.after));
@@ -354,7 +356,7 @@ impl Step<'_> {
             _ => BTreeSet::new(),
         };
         assert!(before.difference(&after).all(|object| said.contains(object)));
-        // An object leaves a point only to be deleted, or because it is lost.
+        // An object is detached from a backup only if it is scheduled for deletion or lost.
         let lost: BTreeSet<BundleId> = match &self.request.command {
             Command::RecordObjects(command) => command.absent.iter().copied().collect(),
             _ => BTreeSet::new(),
@@ -364,7 +366,7 @@ impl Step<'_> {
             if let Some(generation) = row.object.filter(|g| now != Some(*g)) {
                 assert!(lost.contains(bundle) || after.contains(&(generation, *bundle)));
             }
-            // Released is only what is in the bucket.
+            // Only a bundle that is in the bucket can be released.
             assert!(!self.after.is_released(bundle) || now.is_some(), "B1");
             if self.after.is_released(bundle) {
                 assert!(self.after.bundle(bundle).is_some_and(|row| row.holders.is_empty()));
@@ -411,7 +413,7 @@ impl Step<'_> {
     }
 }
 
-/// One entry of the log that a run leaves behind.
+/// A log entry recorded by a test run.
 struct Entry {
     bytes: Vec<u8>,
     index: LogIndex,
@@ -462,7 +464,7 @@ fn run(actions: &[(Action, Option<(u8, u8)>)]) -> (World, Vec<Entry>) {
     (world, log)
 }
 
-/// Invariant R1: another node that reads the log from its bytes comes to the same.
+/// Invariant R1: another node that decodes and applies the log gets the same results.
 fn replay(mut state: State, log: &[Entry]) -> State {
     for entry in log {
         let request = codec::decode_request(&entry.bytes).unwrap();
@@ -486,7 +488,7 @@ proptest! {
     ) {
         let (world, log) = run(&actions);
         prop_assert!(replay(State::new(), &log) == world.state);
-        // And so does a node that begins with a snapshot from the middle.
+        // A node that starts from a snapshot of the first half reaches the same state.
         let (first, rest) = log.split_at(log.len() / 2);
         let mut bytes = Vec::new();
         codec::write_state(&replay(State::new(), first), &mut bytes).unwrap();
@@ -495,7 +497,7 @@ proptest! {
     }
 }
 
-/// Random actions prove something only if they get somewhere.
+/// Checks that the random actions reach enough interesting states to be useful.
 #[test]
 fn random_actions_reach_commits_and_refusals() {
     let mut runner = proptest::test_runner::TestRunner::deterministic();

@@ -1,4 +1,4 @@
-//! What a forced recovery removes and what lacks after it, and coordinators that move.
+//! Tests for forced recovery after quorum loss, and for coordinator address changes.
 
 use coordinator_core::{
     AcquireEpoch, AddNode, BeginChange, Command, MoveNode, NodeState, Outcome, RecordHolders,
@@ -53,13 +53,13 @@ fn recover_leaves_one_node_and_removes_all_others_for_ever() {
     world.ok(lost_on(1, &["c1"]));
     let outcome = world.ok(force(1, &[1, 2, 3, 4]));
     assert_eq!(outcome, Outcome::RecoveredByForce { number: 1 });
-    // Numbers that the lost ones may have acknowledged are never used again.
+    // Sequence numbers that the lost nodes may have acknowledged are never reused.
     assert_eq!(world.state.cluster(&cluster(1)).unwrap().next_sequence(), seq(1_000_001));
     let state = &world.state;
     for (node, removed) in [(1, false), (2, true), (3, true), (4, true), (5, true)] {
         assert_eq!(state.was_removed(NodeId::new(node)), removed, "node {node}");
     }
-    // The lost ones may have admitted others that this node never heard of.
+    // The lost nodes may have admitted nodes that this node does not know about.
     assert!(state.was_removed(NodeId::new(6)) && state.was_removed(NodeId::new(100)));
     assert!(!state.was_removed(NodeId::new(101)));
     assert!(state.change().is_none());
@@ -84,7 +84,7 @@ fn recover_leaves_one_node_and_removes_all_others_for_ever() {
     assert!(finding.message.contains("1 of 1 recovery points"), "{}", finding.message);
     assert!(finding.message.len() <= 1024);
 
-    // New ids and epochs lie behind whatever the lost ones gave out.
+    // New node IDs and epochs skip any that the lost nodes may have issued.
     assert_eq!(world.ok(add("next")), Outcome::NodeAdded { node: NodeId::new(101) });
     let (cluster, instance) = (cluster(1), instance(9));
     let epoch = Epoch::new(1000);
@@ -92,7 +92,7 @@ fn recover_leaves_one_node_and_removes_all_others_for_ever() {
         world.ok(Command::AcquireEpoch(AcquireEpoch { cluster, instance })),
         Outcome::EpochAcquired { cluster, epoch }
     );
-    // Once more, from the new one: the hundred after.
+    // A second recovery, from the new node, skips to the next hundred IDs.
     world.voters = nodes(&[101]);
     assert_eq!(world.ok(force(101, &[1, 101])), Outcome::RecoveredByForce { number: 2 });
     assert!(world.state.was_removed(NodeId::new(1)));
@@ -104,7 +104,7 @@ fn recover_what_nobody_holds_counts_as_no_good_point_and_holds_up_no_change() {
     let mut world = World::with_first_point();
     world.commit_delta(1);
     let second: Vec<_> = world.head(1).unwrap().added.clone();
-    // Node 1 never got the second point's own bundles.
+    // Node 1 never received the bundles that the second backup added.
     let absent = second.clone();
     let node = NodeId::new(1);
     world.ok(Command::RecordHolders(RecordHolders {
@@ -122,7 +122,7 @@ fn recover_what_nobody_holds_counts_as_no_good_point_and_holds_up_no_change() {
     assert_eq!((newest.sequence, state.absent_of(newest)), (seq(2), second.len() as u64));
     assert_eq!(state.newest_proved_point(&cluster(1)).unwrap().sequence, seq(1));
 
-    // A second voter need not have what nobody has; all else it must.
+    // A new voter must hold every bundle except those that are lost everywhere.
     world.ok(add("next"));
     let node = NodeId::new(101);
     let voters = nodes(&[1, 101]);
@@ -162,7 +162,7 @@ fn move_names_a_node_s_new_address() {
         let found = world.state.nodes().find(|row| row.id == NodeId::new(node)).cloned();
         found.map(|row| (row.name, row.address))
     };
-    // A first member has no row before; one that was added keeps its name.
+    // An initial member has no row until it moves. A node that was added later keeps its name.
     assert_eq!(world.ok(moved(2, "b:1")), Outcome::NodeMoved { node: NodeId::new(2) });
     assert_eq!(row(&world, 2), Some(("given".to_owned(), "b:1".to_owned())));
     world.ok(moved(4, "c:1"));

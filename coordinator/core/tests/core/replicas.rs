@@ -1,4 +1,4 @@
-//! Which node has what, and that all nodes come to the same state.
+//! Tests for tracking which nodes hold each bundle, and for deterministic state across nodes.
 
 use coordinator_core::{
     Command, Event, Field, Limit, MissingBundle, Outcome, RecordHolders, Refusal, Request,
@@ -32,14 +32,14 @@ fn holders_are_recorded_as_nodes_report_them() {
     assert_eq!(applied.events, []);
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[1, 2, 3, 4]));
     assert!(world.state.bundle(&bundle("nowhere")).is_none());
-    // Truth is truth, even under a majority.
+    // Losses are recorded even if they leave fewer holders than a quorum.
     for node in [1, 2, 3] {
         let applied = world.run(record(node, &[], &["c1", "nowhere"]));
         assert_eq!(applied.outcome, Outcome::HoldersRecorded { changed: 1, unknown: 1 });
         assert_eq!(applied.events, [Event::CopiesLost { bundles: vec![bundle("c1")] }]);
     }
     assert_eq!(world.state.bundle(&bundle("c1")).unwrap().holders, nodes(&[4]));
-    // And still it is needed.
+    // The bundle is still needed.
     assert!(world.state.is_needed(&bundle("c1")));
 }
 
@@ -83,7 +83,8 @@ fn repairs_owed_are_listed() {
     assert_eq!(world.state.missing_on(NodeId::new(7)).len(), 4);
 }
 
-/// Invariant R1: log time is state; the largest one counts, whatever the leaders' clocks say.
+/// Invariant R1: log time is replicated state and is the maximum time seen, regardless of the
+/// leaders' clocks.
 #[test]
 fn invariant_r1_log_time_never_runs_backwards() {
     let mut world = World::new();
@@ -97,7 +98,7 @@ fn invariant_r1_log_time_never_runs_backwards() {
     assert_eq!(world.head(1).unwrap().committed, LogTime::from_millis(1_000_001));
 }
 
-/// Invariant R3: a refused command is an outcome; but for log time it leaves no trace.
+/// Invariant R3: a refusal is an ordinary outcome and changes nothing except log time.
 #[test]
 fn invariant_r3_a_refusal_moves_log_time_and_nothing_else() {
     let mut world = World::with_first_point();

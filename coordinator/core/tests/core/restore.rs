@@ -1,4 +1,4 @@
-//! Bringing a snapshot's state into an empty fleet, as a new generation.
+//! Tests for restoring a coordinator snapshot into an empty fleet as a new generation.
 
 use coordinator_core::{
     AcquireEpoch, BeginRestore, Command, FinishRestore, NodeState, Outcome, RecordHolders, Refusal,
@@ -37,7 +37,7 @@ fn piece(offset: usize, bytes: &[u8]) -> Command {
     })
 }
 
-/// A new fleet of other nodes, under the same identity.
+/// Returns a new fleet with the same identity and different nodes.
 fn new_fleet() -> World {
     let mut world = World::empty();
     world.voters = nodes(&[10, 11, 12]);
@@ -56,7 +56,8 @@ fn send(world: &mut World, bytes: &[u8]) {
     }
 }
 
-/// A new fleet that has all of the snapshot, and the command that lets it take effect.
+/// Returns a new fleet that has received the whole snapshot, and the command that finishes the
+/// restore.
 pub(crate) fn ready(snapshot: &State, old: &[u64]) -> (World, Command) {
     let bytes = state_bytes(snapshot);
     let mut world = new_fleet();
@@ -94,7 +95,8 @@ fn snapshot_restore_brings_everything_but_the_coordinators_of_then() {
     assert_eq!((was.manifest, &was.needs, was.committed), (is.manifest, &is.needs, is.committed));
     assert_eq!(world.state.log_time(), old.state.log_time().max(world.state.log_time()));
     assert_eq!((world.state.uploads().count(), world.state.reads().count()), (0, 0));
-    // The coordinators of then are known by the list, and one by what it held.
+    // The old coordinators come from the node list, except node 3, which is known only as a bundle
+    // holder.
     for node in [1, 2, 3, 5] {
         assert!(world.state.was_removed(NodeId::new(node)), "{node}");
     }
@@ -115,7 +117,7 @@ fn snapshot_restore_brings_everything_but_the_coordinators_of_then() {
     let restored_at = [&old, &world].map(|world| world.state.restored_at());
     assert_eq!(restored_at, [None, Some(finding.1.since)]);
     assert_eq!(world.state.fleet().unwrap().created, old.state.fleet().unwrap().created);
-    // Once done it stays done.
+    // Finishing again is idempotent.
     assert_eq!(world.ok(finish()), Outcome::Restored { generation: 1 });
 }
 
@@ -128,7 +130,8 @@ fn snapshot_restore_issues_nothing_twice() {
 
     let ended = Refusal::SessionEnded { cluster: cluster(1) };
     assert_eq!(world.refused(open_upload(1, epoch, lease(9), seq(2))), ended);
-    // An agent takes a stale epoch for a newer agent, and ends for good.
+    // The refusal must not be a stale epoch, which makes an agent assume that it was replaced and
+    // exit.
     assert_eq!(world.state.require_epoch(&cluster(1), epoch), Err(ended.clone()));
     assert_eq!(ended.code(), Code::SessionExpired);
     let acquire = AcquireEpoch { cluster: cluster(1), instance: instance(1) };
@@ -139,7 +142,7 @@ fn snapshot_restore_issues_nothing_twice() {
     assert_eq!(next, Epoch::new(epoch.get() + 1_000_001), "past any that may have been issued");
     assert_eq!(world.state.cluster(&cluster(1)).unwrap().next_sequence(), seq(1_000_001));
 
-    // Nobody has the bundles yet, and a point that builds on them is refused (B1).
+    // No node holds the bundles yet, so a backup that depends on them is rejected (B1).
     let statement = Draft::unchanged(&world, 1).command();
     assert_eq!(world.refused(statement).code(), Code::BundleNotDurable);
     assert_eq!(
@@ -168,7 +171,7 @@ fn snapshot_restore_issues_nothing_twice() {
     let head = world.head(1).unwrap();
     assert_eq!((head.sequence, head.parent), (seq(1_000_002), seq(1_000_001)));
 
-    // And once more: the numbers move on again.
+    // A second restore skips ahead again.
     let again = restored_again(&world.state);
     assert_eq!(again.state.fleet().unwrap().generation, 2);
     let row = again.state.cluster(&cluster(1)).unwrap();
@@ -196,14 +199,14 @@ fn snapshot_restore_is_whole_or_refused() {
     assert_eq!(begun, Outcome::RestoreBegun { restore: lease(RESTORE), index, received: 0 });
     assert!(index > LogIndex::new(0) && world.state.lease_live(&lease(RESTORE)));
     assert_eq!(world.refused(finish()), problem(RestoreProblem::Incomplete));
-    // In order, within what was announced; the same again is the same.
+    // Pieces must arrive in order and within the announced size. A repeated piece is accepted.
     assert_eq!(world.refused(piece(1, b"x")).code(), Code::InvalidArgument);
     assert_eq!(world.ok(piece(0, &bytes[..10])), Outcome::RestoreReceived { received: 10 });
     assert_eq!(world.ok(piece(0, &bytes[..10])), Outcome::RestoreReceived { received: 10 });
     assert_eq!(world.refused(piece(5, &bytes[5..20])).code(), Code::InvalidArgument);
     assert_eq!(world.refused(piece(10, b"")).code(), Code::InvalidArgument);
     assert_eq!(world.refused(piece(10, &[0; 12_289])).code(), Code::InvalidArgument);
-    // Who comes again with the same state goes on where it ended; another one has to wait.
+    // A retry with the same snapshot resumes the transfer. A different snapshot has to wait.
     let again = world.ok(begin(lease(6), &bytes, &[1]));
     assert_eq!(again, Outcome::RestoreBegun { restore: lease(RESTORE), index, received: 10 });
     let other = world.refused(begin(lease(6), b"other", &[1]));
@@ -213,7 +216,8 @@ fn snapshot_restore_is_whole_or_refused() {
         let Some(rest) = bytes.get(part * 10..).filter(|rest| !rest.is_empty()) else { break };
         world.ok(piece(part * 10, &rest[..rest.len().min(10)]));
     }
-    // The state is only checked as a whole: here something was registered meanwhile.
+    // The state is validated when the restore finishes. Here, a cluster was registered in the
+    // meantime.
     let mut taken = World { state: world.state.clone(), ..new_fleet() };
     taken.ok(register(3));
     assert_eq!(taken.refused(finish()), problem(RestoreProblem::NotEmpty));
@@ -230,7 +234,7 @@ fn snapshot_restore_is_whole_or_refused() {
     assert_eq!(damaged.state.clusters().count(), 0);
     let abandon = coordinator_core::AbandonRestore { restore: lease(RESTORE) };
     damaged.ok(Command::AbandonRestore(abandon));
-    // Announced as damaged as it is: no state either.
+    // Damaged bytes are rejected even if they match the announced checksum.
     damaged.ok(begin(lease(RESTORE), &bad, &[]));
     send(&mut damaged, &bad);
     assert_eq!(damaged.refused(finish()), problem(RestoreProblem::Damaged));
@@ -250,7 +254,7 @@ fn snapshot_restore_takes_only_the_same_fleet() {
     assert_eq!(refused, problem(RestoreProblem::OtherName));
     world.ok(Command::BeginRestore(BeginRestore { force: true, ..other }));
 
-    // The recovery key is what every key bundle is sealed to: never passed over.
+    // Every key bundle is encrypted to the recovery key, so `force` cannot override a mismatch.
     let Command::InitFleet(mut fleet) = init_fleet() else { unreachable!() };
     fleet.recovery.hpke = [77; 32];
     let mut stranger = World::empty();
@@ -259,7 +263,7 @@ fn snapshot_restore_takes_only_the_same_fleet() {
     send(&mut stranger, &bytes);
     assert_eq!(stranger.refused(finish()), problem(RestoreProblem::OtherRecoveryKey));
 
-    // Nor may agents find coordinators whose root they do not know.
+    // The root CA must also match, or agents would not trust the coordinators.
     let root = |certificate: &[u8]| {
         Command::SetAuthority(SetAuthority {
             root_certificate: certificate.to_vec(),

@@ -1,4 +1,4 @@
-//! Points that go: what a removal may take, and what is left of the state after it.
+//! Tests for pruning: which backups may be removed, and the state that remains.
 
 use std::sync::Arc;
 
@@ -21,7 +21,7 @@ pub(crate) fn keep(rules: &[(Rule, u64)]) -> Keep {
     rules.iter().fold(Keep::default(), |keep, (rule, number)| keep.with(*rule, *number))
 }
 
-/// One policy for all clusters, in UTC.
+/// Returns one policy that applies to all clusters, in UTC.
 pub(crate) fn everywhere(rules: &[(Rule, u64)]) -> Policies {
     let (name, clusters) = ("everywhere".to_owned(), Selector::default());
     let list = vec![Policy { name, clusters, keep: keep(rules), lines: [5; 7] }];
@@ -42,14 +42,14 @@ pub(crate) fn admin(world: &mut World, name: &str, command: Command) -> Outcome 
     by(world, Actor::Operator { name: name.to_owned(), role: OperatorRole::Admin }, command)
 }
 
-/// Another admin approves, and the wait goes by.
+/// Approves a pending change as a second admin, waits out the delay and performs it.
 pub(crate) fn see_through(world: &mut World, act: LogIndex) {
     admin(world, "bo", Command::DecideAct(DecideAct { act, approve: true }));
     world.now_ms += limits::ACT_DELAY_MS;
     world.ok(Command::PerformAct(PerformAct { act }));
 }
 
-/// These policies count, whatever it takes.
+/// Puts the policies into effect, with approval and delay if required.
 pub(crate) fn keep_by(world: &mut World, policies: Policies) {
     match admin(world, "ann", set(policies)) {
         Outcome::RetentionSet { act: Some(act), .. } => see_through(world, act),
@@ -57,7 +57,7 @@ pub(crate) fn keep_by(world: &mut World, policies: Policies) {
     }
 }
 
-/// What the leader does; how many points went.
+/// Prunes as the leader does, and returns the number of backups removed.
 pub(crate) fn prune(world: &mut World) -> u64 {
     let now = LogTime::from_millis(world.now_ms);
     let due = |state: &State| state.clusters().find_map(|c| state.removal_due(c, now, 0));
@@ -87,7 +87,7 @@ fn through_bytes(state: &State) -> State {
     codec::read_state(&mut &bytes_of(state)[..]).unwrap()
 }
 
-/// Whatever the leader may name.
+/// Requests the removal of every sequence number, the widest range that a leader could propose.
 fn remove_all(world: &mut World) -> Outcome {
     let runs = vec![Run { first: seq(0), last: seq(u64::MAX) }];
     world.ok(Command::RemovePoints(RemovePoints {
@@ -97,7 +97,8 @@ fn remove_all(world: &mut World) -> Outcome {
     }))
 }
 
-/// Six points of one hour: full, delta, unchanged, all anew, delta, delta. One a day is kept.
+/// Returns a world with six backups in one hour (full, delta, unchanged, repack, delta, delta) and
+/// a policy that keeps one per day.
 fn six() -> World {
     let mut world = World::with_first_point();
     world.commit_delta(1);
@@ -137,14 +138,14 @@ fn invariant_b2_a_removal_is_decided_again_and_spares_what_is_held_or_read() {
     let now = LogTime::from_millis(world.now_ms);
     let due = world.state.removal_due(world.state.cluster(&cluster(1)).unwrap(), now, 0).unwrap();
     assert_eq!(due.runs, [Run { first: seq(1), last: seq(5) }]);
-    // Between the leader's look and its entry.
+    // A read lease and a hold arrive between the leader's decision and its log entry.
     world.open_read(1, lease(1), 3);
     let until = now.plus_millis(HOUR_MS);
     let hold = HoldPoint { cluster: cluster(1), sequence: seq(5), until };
     admin(&mut world, "ann", Command::HoldPoint(hold));
     assert_eq!(world.ok(Command::RemovePoints(due)), Outcome::PointsRemoved { removed: 3 });
     assert_eq!(numbers(&world), [3, 5, 6]);
-    // Point 3 says only that nothing changed: all its files came with points that are gone.
+    // Backup 3 is an unchanged statement, so all its bundles came from pruned backups.
     assert_eq!(held(&world).len(), 14);
     assert_eq!(prune(&mut world), 0);
     world.ok(Command::EndReadLease(EndReadLease { lease: lease(1) }));
@@ -193,7 +194,7 @@ fn retention_a_point_that_lacks_bundles_pushes_out_no_whole_one() {
     lose(&mut world, "c5");
     prune(&mut world);
     assert_eq!(numbers(&world), [4, 6]);
-    // Nobody knows which of the two will be whole again.
+    // Both backups are kept, because either one may be repaired.
     lose(&mut world, "c4");
     assert_eq!(prune(&mut world), 0);
 }
@@ -212,7 +213,7 @@ fn retention_what_an_agent_held_stays_while_that_is_silent() {
     admin(&mut world, "ann", command);
     remove_all(&mut world);
     assert_eq!(numbers(&world), [2, 6]);
-    // It is back, and has a minute to say it again.
+    // The agent is back, and has one minute to renew its hold.
     world.commit_delta(1);
     let due = |after_ms| {
         let now = LogTime::from_millis(world.now_ms + after_ms);
@@ -276,7 +277,7 @@ fn retention_of_a_busy_cluster_with_many_points_takes_few_entries() {
         }
     }
     assert!(removed > 90 && entries < 30, "{removed} in {entries}");
-    // The rest goes when it is quiet.
+    // The rest is pruned once the cluster is idle.
     prune(&mut world);
     assert_eq!(numbers(&world).len(), 1025);
 }
@@ -295,11 +296,12 @@ fn retention_points_stand_alone_from_their_level_and_not_before() {
     });
     let refused = world.apply(&world.request(removal)).outcome;
     assert!(matches!(refused, Outcome::Refused(Refusal::LevelTooLow { .. })));
-    // What an older program wrote is read, and written anew when the level has risen.
+    // A state in the old format is readable, and is written in the new format after the level
+    // rises.
     let old = bytes_of(&world.state);
     world.state = codec::read_state(&mut &old[..]).unwrap();
     world.ok(Command::RaiseLevel(RaiseLevel { to: RETENTION_LEVEL }));
-    // A tag, a length and a byte for each of 4, 6 and 6 bundles.
+    // Each backup adds a tag, a length and one byte per bundle (4, 6 and 6 bundles).
     assert_eq!(bytes_of(&world.state).len(), old.len() + 3 * 3 + 16);
     assert_eq!(through_bytes(&world.state), world.state);
 }
@@ -309,14 +311,15 @@ fn retention_a_state_whose_counts_are_wrong_is_refused() {
     let mut world = six();
     prune(&mut world);
     let bytes = bytes_of(&world.state);
-    // The seven bundles of the one point, each the next in the table; then one of them left out.
+    // The remaining backup lists seven consecutive entries of the bundle table. Corrupt the list to
+    // skip one.
     let needs = [0xaa, 0x01, 7, 0, 0, 0, 0, 0, 0, 0];
     let at = bytes.windows(needs.len()).position(|found| found == needs).unwrap();
     let mut wrong = bytes.clone();
     wrong[at + 9] = 1;
     let error = codec::read_state(&mut &wrong[..]).unwrap_err().to_string();
     assert!(error.contains("needs a missing bundle"), "{error}");
-    // A bundle's row that counts two points.
+    // Corrupt a bundle's reference count to two backups.
     let row = bytes.windows(32).position(|id| id == bundle("c5").as_bytes()).unwrap();
     let refused = (row..row + 100).filter(|at| bytes[*at] == 1).any(|at| {
         let mut wrong = bytes.clone();

@@ -1,4 +1,5 @@
-//! Policies and labels: what keeps more counts at once, what keeps less waits.
+//! Tests for changes to retention policies and cluster labels. A change that keeps more backups
+//! takes effect immediately; one that keeps fewer becomes a pending change.
 
 use coordinator_core::{
     Actor, Command, ConfirmTime, CreateEnrolToken, DecideAct, DelayedAct, EnrolGrant, FreezeTime,
@@ -25,7 +26,7 @@ fn waits(outcome: &Outcome) -> LogIndex {
     }
 }
 
-/// These and one more, for clusters with a label.
+/// Returns `policies` with an additional policy for clusters that have the given label.
 fn and(mut policies: Policies, (key, value): (&str, &str), rules: &[(Rule, u64)]) -> Policies {
     let term = Term { values: [value.to_owned()].into(), is_negated: false };
     let clusters = Selector([(key.to_owned(), term)].into());
@@ -33,7 +34,8 @@ fn and(mut policies: Policies, (key, value): (&str, &str), rules: &[(Rule, u64)]
     policies
 }
 
-/// `KEY=VALUE` or `KEY`, which removes it; of cluster 1, which has `env=prod`.
+/// Returns a label change for cluster 1, which has `env=prod`. `KEY=VALUE` sets a label, and `KEY`
+/// removes it.
 fn label(text: &str) -> Command {
     let (set, remove) = match text.split_once('=') {
         Some((key, value)) => ([(key.to_owned(), value.to_owned())].into(), [].into()),
@@ -42,7 +44,7 @@ fn label(text: &str) -> Command {
     Command::SetLabels(Box::new(SetLabels { cluster: cluster(1), set, remove }))
 }
 
-/// Three points, an hour apart.
+/// Returns a world with three backups, one hour apart.
 fn world() -> World {
     let mut world = World::with_first_point();
     for _ in 0..2 {
@@ -63,7 +65,7 @@ fn retention_that_keeps_less_takes_two_admins_and_the_wait() {
             assert_eq!(outcome, Outcome::Refused(Refusal::SecondAdminNeeded), "{actor:?}");
         }
     }
-    // Without a policy everything was kept.
+    // Without a policy all backups are kept, so the first policy keeps fewer.
     let act = waits(&admin(&mut world, "ann", daily()));
     world.now_ms += 2 * WAIT_MS;
     assert_eq!(waits(&admin(&mut world, "ann", daily())), act, "said again");
@@ -84,7 +86,7 @@ fn retention_that_keeps_more_counts_at_once() {
     for (policies, counts) in [
         (same(), true),
         (everywhere(&[(Daily, 8), (Last, 3), (Hourly, 1)]), true),
-        // Another policy never weakens one.
+        // An additional policy never weakens an existing one.
         (and(same(), ("env", "prod"), &[(Daily, 1)]), true),
         (Policies { list: vec![], ..same() }, true),
         (Policies { zone: zone("Etc/UTC"), ..same() }, true),
@@ -107,7 +109,7 @@ fn retention_the_part_of_a_waiting_change_that_keeps_more_counts_already() {
     prune(&mut world);
     assert_eq!(numbers(&world), [2, 3]);
     admin(&mut world, "bo", Command::DecideAct(DecideAct { act, approve: false }));
-    // To cancel it keeps less, too.
+    // Canceling the change also keeps fewer backups, so the delay applies.
     world.now_ms += WAIT_MS - 1;
     assert_eq!(prune(&mut world), 0);
     world.now_ms += 1;
@@ -125,7 +127,7 @@ fn retention_an_approval_is_not_for_the_change_that_comes_after_it() {
     assert_eq!(outcome, Outcome::RetentionSet { act: Some(second), withdrawn: Some(first) });
     world.now_ms += WAIT_MS;
     assert_eq!(world.state.acts_due(LogTime::from_millis(world.now_ms)), []);
-    // What waits would undo what keeps more.
+    // The pending change is withdrawn, because it would undo the policy that keeps more.
     let outcome = admin(&mut world, "ann", set(everywhere(&[(Daily, 30)])));
     assert_eq!(outcome, Outcome::RetentionSet { act: None, withdrawn: Some(second) });
     assert_eq!((world.state.acts().count(), world.state.findings().count()), (0, 0));
@@ -147,7 +149,7 @@ fn retention_labels_wait_where_the_cluster_would_keep_less() {
         assert_eq!(prune(&mut world), 2);
         assert_eq!(admin(&mut world, "ann", label("env=prod")), AT_ONCE);
     }
-    // What waits for a cluster goes with it.
+    // Deleting a cluster also removes its pending changes.
     let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
     let asked = admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
     let Outcome::ActRequested { act } = asked else { panic!("{asked:?}") };
@@ -162,11 +164,12 @@ fn retention_two_harmless_changes_make_no_harmful_one() {
     keep_by(&mut before, everywhere(&[(Daily, 30)]));
     admin(&mut before, "ann", label("tier=gold"));
     let split = || and(everywhere(&[(Daily, 1)]), ("tier", "gold"), &[(Daily, 29)]);
-    // The label means nothing yet, and would once the policies count that somebody approved with it.
+    // The label has no effect yet, but it will under the pending policies, whose approval relies on
+    // it.
     let mut world = before.clone();
     waits(&admin(&mut world, "ann", set(split())));
     waits(&admin(&mut world, "ann", label("tier")));
-    // And the other way round.
+    // The same applies in the reverse order.
     let mut world = before;
     let gold = |daily| and(everywhere(&[(Daily, daily)]), ("tier", "gold"), &[(Daily, 31)]);
     assert_eq!(admin(&mut world, "ann", set(gold(30))), AT_ONCE);
@@ -182,7 +185,7 @@ fn retention_a_new_fleet_takes_its_first_policies_from_its_coordinator_once() {
     assert!(by(&mut world, own(), set(everywhere(&[(Daily, 1)]))).refusal().is_some());
 }
 
-/// With `key` as its token: as the leader enrols the first admin.
+/// Enrolls a user with the given token and key, as the leader enrolls the first admin.
 fn enrol(world: &mut World, name: &str, role: OperatorRole, token: u8, key: u8) {
     let again = world.state.party(&PartyId::Operator(name.to_owned())).is_some();
     let grant = EnrolGrant::Operator { name: name.to_owned(), role, again };
@@ -206,7 +209,8 @@ fn with_authority() -> World {
     world
 }
 
-/// After how many waits an act of this admin is done without an approval, of the next four.
+/// Returns the number of delay periods, up to four, after which this admin's change is performed
+/// without approval.
 fn done_after(world: &World, name: &str) -> Option<u64> {
     let mut world = world.clone();
     let act = waits(&admin(&mut world, name, set(everywhere(&[(Daily, 1)]))));
@@ -232,7 +236,7 @@ fn retention_the_only_admin_needs_the_wait_alone() {
     assert_eq!(done_after(&world, "ann"), Some(1));
     enrol(&mut world, "ann", Admin, 3, 13);
     assert_eq!(done_after(&world, "ann"), Some(1), "with a new key");
-    // Deleting a cluster still takes two.
+    // Deleting a cluster still requires two admins.
     let what = DelayedAct::DeleteCluster { cluster: cluster(1) };
     admin(&mut world, "ann", Command::RequestAct(RequestAct { what }));
     assert_eq!(world.state.acts_due(LogTime::from_millis(u64::MAX >> 1)), []);
@@ -255,7 +259,7 @@ fn retention_who_makes_himself_the_only_admin_waits_twice() {
     enrol(&mut world, "bo", Viewer, 3, 13);
     assert_eq!(done_after(&world, "ann"), Some(2));
     assert_eq!(prune(&mut world), 0);
-    // A fleet whose first admin never got a row does not take the second for the only one.
+    // If the first admin has no row, the second admin is still not treated as the only one.
     let mut world = with_authority();
     enrol(&mut world, "bo", Admin, 2, 12);
     assert_eq!(done_after(&world, "bo"), None);
@@ -294,7 +298,7 @@ fn retention_the_largest_policies_fit_a_log_entry() {
         (policy.name, policy.lines) = (format!("{n:063}"), [200_000; 7]);
     }
     let bytes = encoded(set(policies.clone())).len();
-    // Of 16 KiB, with room for who sent it.
+    // The entry limit is 16 KiB, less some space for the sender.
     assert!(bytes <= 15 << 10, "{bytes}");
     waits(&admin(
         &mut world.clone(),
@@ -307,7 +311,8 @@ fn retention_the_largest_policies_fit_a_log_entry() {
     ));
 }
 
-/// Offsets of the zone are written out: a newer table of zones must not change frozen bytes.
+/// Returns sample policies. The zone has explicit offsets, so that a tzdata update cannot change
+/// the fixture bytes.
 fn sample() -> Policies {
     let zone = Zone::of(&jiff::tz::TimeZone::posix("<+01>-1").unwrap());
     let mut policies = and(everywhere(&[(Last, 1), (Daily, 1)]), ("env", "dev"), &[(Hourly, 48)]);
@@ -315,7 +320,7 @@ fn sample() -> Policies {
     Policies { zone, ..policies }
 }
 
-/// Samples of the commands.
+/// Returns a sample of every command for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     let runs = [(1, 5), (9, 9)].map(|(first, last)| Run { first: seq(first), last: seq(last) });
     let removal = RemovePoints { cluster: cluster(1), runs: runs.to_vec(), verified: Vec::new() };
@@ -327,7 +332,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// One with a gap among its points, policies that count, and policies and labels that wait.
+/// Returns a state with a pruned backup, active policies, and pending policy and label changes.
 pub(crate) fn state() -> State {
     let mut world = with_authority();
     world.commit_unchanged(1);

@@ -1,4 +1,4 @@
-//! The rules of retention: cases whose answer is beyond doubt, and laws over random histories.
+//! Tests for retention rules: worked examples, and properties over random backup histories.
 
 use std::collections::BTreeSet;
 
@@ -22,7 +22,8 @@ fn millis(time: &str) -> u64 {
     time.as_millisecond().cast_unsigned()
 }
 
-/// Points at these times of UTC. A `?` after one: it is unproved; a `!`: its second source failed.
+/// Returns a world with backups at the given UTC times. The suffix `?` marks an incomplete backup,
+/// and `!` one whose second source failed.
 fn history(times: &[&str]) -> World {
     let mut world = World::new();
     for time in times {
@@ -42,7 +43,8 @@ fn history(times: &[&str]) -> World {
     world
 }
 
-/// Number and reasons of each point that stays, newest first; then those of each that goes.
+/// Returns the kept backups and then the pruned backups, each newest first with its sequence number
+/// and reasons.
 fn judged(world: &World, rules: &[(Rule, u64)], name: &str) -> [Vec<(u64, String)>; 2] {
     let zone = zone(name);
     let plan = coordinator_core::Plan::Rules(keep(rules), &zone);
@@ -101,7 +103,7 @@ fn retention_case_04_a_proved_point_stands_for_its_day() {
     let world = history(&times);
     assert_eq!(staying(&world, &[(Daily, 2)], "UTC"), [4, 2]);
     assert_eq!(why(&world, &[(Daily, 2)], 3), "12:00 (backup 2) is complete on the same day");
-    // Where none is proved, one that nothing is known against.
+    // If a day has no complete backup, an incomplete one is preferred to a failed one.
     let times = ["2026-03-01T09:00?", "2026-03-01T12:00?", "2026-03-01T21:00!", "2026-03-02T09:00"];
     assert_eq!(staying(&history(&times), &[(Daily, 2)], "UTC"), [4, 2]);
 }
@@ -117,10 +119,10 @@ fn retention_case_05_days_are_those_of_the_zone() {
 fn retention_case_06_the_hour_that_comes_twice_is_two() {
     let night = ["2026-10-25T00:30", "2026-10-25T01:30", "2026-10-25T02:30"];
     assert_eq!(staying(&history(&night), &[(Hourly, 3)], "Europe/Berlin"), [3, 2, 1]);
-    // And not because the oldest stays.
+    // The result does not depend on the rule that keeps the oldest backup.
     let world = history(&[&["2026-10-24T12:00"][..], &night].concat());
     assert_eq!(staying(&world, &[(Hourly, 3)], "Europe/Berlin"), [4, 3, 2]);
-    // Hours begin at half past in India.
+    // In India, hours begin at half past the UTC hour.
     let world = history(&["2026-10-25T00:20", "2026-10-25T00:40", "2026-10-25T01:10"]);
     assert_eq!(staying(&world, &[(Hourly, 2)], "Asia/Kolkata"), [3, 1]);
 }
@@ -160,7 +162,7 @@ fn retention_case_10_the_oldest_stays_while_there_are_places() {
         "oldest backup, kept while monthly has unused slots"
     );
     assert_eq!(staying(&world, &[(Monthly, 2)], "UTC"), [4, 2]);
-    // Of the best proof there is.
+    // The oldest backup is chosen from those with the best status.
     let times = ["2026-03-09T12:00?", "2026-03-10T12:00", "2026-03-31T12:00"];
     assert_eq!(staying(&history(&times), &[(Monthly, 3)], "UTC"), [3, 2]);
 }
@@ -215,7 +217,7 @@ fn retention_case_15_a_flood_of_points_replaces_only_those_of_today() {
     assert_eq!(staying(&world, &[(Last, 2), (Daily, 3)], "UTC"), [8, 7, 2, 1]);
 }
 
-/// Its number, its time and its proofs.
+/// A backup's number, time and source statuses.
 type Point = (usize, LogTime, Vec<Proof>);
 
 fn left(points: &[Point], keep: Keep, zone: &Zone) -> Vec<Point> {

@@ -1,4 +1,5 @@
-//! Pruning never removes the last good backup: verification, findings that hold backups, shrinking.
+//! Tests that pruning never removes the last good backup: read-back verification, findings that
+//! hold backups, and shrinking backups.
 
 use coordinator_core::{
     Actor, AgentVersion, ClearFinding, Command, DelayedAct, FindingKey, Outcome, PROTECTION_LEVEL,
@@ -15,7 +16,7 @@ fn upgrade(world: &mut World) {
     world.ok(Command::RaiseLevel(RaiseLevel { to: PROTECTION_LEVEL }));
 }
 
-/// One backup of 7 items, and a policy that keeps the newest of each of the last `days`.
+/// Returns a world with one backup of 7 items and a policy that keeps `days` daily backups.
 fn keeping_days(days: u64) -> World {
     let mut world = World::with_first_point();
     keep_by(&mut world, everywhere(&[(Rule::Daily, days)]));
@@ -32,7 +33,7 @@ fn back_up(world: &mut World, hours: u64, items: u64) {
     world.ok(Command::CommitPoint(commit.into()));
 }
 
-/// Every coordinator reports that its copy of a backup's content is damaged.
+/// Makes every coordinator report that its copy of a backup's content is damaged.
 fn damage(world: &mut World, number: u64) {
     let home = world.state.home().changed;
     for node in [1, 2, 3].map(NodeId::new) {
@@ -84,7 +85,7 @@ fn last_good(world: &World) -> Option<u64> {
     world.state.newest_proved_point(&cluster(1)).map(|point| point.sequence.get())
 }
 
-/// Samples for the frozen fixtures.
+/// Returns sample commands for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     vec![
         ("record_agent", current_agent()),
@@ -93,7 +94,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// A state with every field that level 8 adds.
+/// Returns a state with every field that level 8 adds.
 pub(crate) fn state() -> State {
     let mut world = World::with_first_point();
     upgrade(&mut world);

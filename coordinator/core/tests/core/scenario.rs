@@ -1,5 +1,7 @@
-//! The vocabulary of the tests: a world with a fleet, clusters 1, 2 … whose ids, names and signing
-//! keys follow from their number, and drafts of commits that a test spoils before they are sent.
+//! Shared test helpers: a simulated fleet, and draft commits that a test can corrupt before
+//! sending.
+//!
+//! The ID, name and signing key of a cluster are derived from its number.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -53,19 +55,19 @@ pub(crate) fn public_key(key: &SigningKey) -> SigningPublicKey {
     SigningPublicKey::from_bytes(key.verifying_key().to_bytes())
 }
 
-/// A state and what stands around it.
+/// A replicated state with the log index, clock and voters that are needed to apply commands.
 #[derive(Clone)]
 pub(crate) struct World {
     pub(crate) state: State,
     pub(crate) index: u64,
     pub(crate) now_ms: u64,
     pub(crate) voters: BTreeSet<NodeId>,
-    /// The voters that Raft is changing to.
+    /// The target voter set during Raft joint consensus.
     pub(crate) next_voters: Option<BTreeSet<NodeId>>,
 }
 
 impl World {
-    /// No fleet yet; three voters.
+    /// Creates a world with three voters and no fleet.
     pub(crate) fn empty() -> Self {
         Self {
             state: State::new(),
@@ -76,7 +78,7 @@ impl World {
         }
     }
 
-    /// A fleet with cluster 1, whose agent instance 1 holds epoch 1.
+    /// Creates a fleet with cluster 1, whose agent instance 1 holds epoch 1.
     pub(crate) fn new() -> Self {
         let mut world = Self::empty();
         world.ok(init_fleet());
@@ -84,15 +86,18 @@ impl World {
         world
     }
 
-    /// One with the first point of cluster 1: bundles `c1`, `m1`, `k1`, `w1` under DEK 1.
+    /// Creates a fleet with the first backup of cluster 1: bundles `c1`, `m1`, `k1` and `w1` under
+    /// DEK 1.
     pub(crate) fn with_first_point() -> Self {
         let mut world = Self::new();
         world.commit_first(1);
         world
     }
 
-    /// A finding that `apply` itself writes is part of the state, which coordinators of several versions have to
-    /// write alike: how bad it is and its advice are as they were first released.
+    /// Asserts that a finding has its originally released severity and remedy.
+    ///
+    /// Findings that `apply` writes are replicated state, so all coordinator versions must write
+    /// them identically.
     pub(crate) fn assert_frozen(&self, kind: &str, severity: Severity, remedy: &str) {
         let found = self.state.findings().find(|(key, _)| key.kind == kind);
         let (_, finding) = found.unwrap_or_else(|| panic!("{kind} does not stand"));
@@ -120,7 +125,7 @@ impl World {
         applied
     }
 
-    /// Raises the active level to what the command needs, as the leader would have.
+    /// Runs a command, first raising the feature level if necessary, as the leader would.
     pub(crate) fn run(&mut self, command: Command) -> Applied {
         let to = command.level();
         if to > self.state.level() && command.waits_for_level() {
@@ -136,9 +141,9 @@ impl World {
         outcome
     }
 
-    /// Runs a command that must be refused, and must change nothing by it (R3).
+    /// Runs a command and asserts that it is refused without changing the state (R3).
     pub(crate) fn refused(&mut self, command: Command) -> Refusal {
-        // Log time moves with any entry: move it before the comparison, by one that does nothing.
+        // Every entry advances log time, so apply a no-op before taking the copy for comparison.
         self.run(Command::EndReadLease(EndReadLease { lease: LeaseId::ZERO }));
         self.index -= 1;
         if command.waits_for_level() {
@@ -160,12 +165,12 @@ impl World {
         OfChange { begun }
     }
 
-    /// Seals the change under way.
+    /// Returns the command that seals the current membership change.
     pub(crate) fn seal(&self) -> Command {
         Command::SealChange(self.change())
     }
 
-    /// Ends the change under way.
+    /// Returns the command that ends the current membership change.
     pub(crate) fn end(&self) -> Command {
         Command::EndChange(self.change())
     }
@@ -178,7 +183,8 @@ impl World {
         self.state.cluster(&cluster(n)).unwrap().epoch
     }
 
-    /// Opens an upload on the head of cluster `n`; the lease's number is the new point's.
+    /// Opens an upload on the head of cluster `n`. The lease ID is derived from the head's sequence
+    /// number.
     pub(crate) fn open(&mut self, n: u8) -> LeaseId {
         let parent = self.state.cluster(&cluster(n)).unwrap().head.sequence;
         let id = lease(u8::try_from(parent.get() % 100).unwrap() + 100 * n);
@@ -208,7 +214,7 @@ impl World {
     }
 }
 
-/// On a copy of `before`, the command has this outcome; a refusal leaves the copy as it was.
+/// Asserts the command's outcome on a copy of `before`. A refusal must leave the copy unchanged.
 #[track_caller]
 pub(crate) fn check(before: &World, command: Command, expect: Result<Outcome, Refusal>) {
     let mut world = before.clone();
@@ -257,13 +263,15 @@ pub(crate) struct DraftBundle {
     pub(crate) header: ClearHeader,
     pub(crate) holders: Vec<u64>,
     pub(crate) signer: SigningKey,
-    /// Added to the true length.
+    /// Number of bytes added to the bundle's actual length.
     pub(crate) extra_bytes: u64,
     pub(crate) in_bucket: bool,
 }
 
-/// A commit about to be sent. Bundles go by their label: `c3` is the config bundle of point 3,
-/// `m3` its manifest, `k3` its key bundle, `w3` its wraps; other clusters' labels begin `2/c3`.
+/// A commit that has not been signed or sent yet.
+///
+/// Bundles are identified by label: `c3` is the config bundle of backup 3, `m3` its manifest, `k3`
+/// its key bundle and `w3` its wrapped keys. Labels of other clusters have a prefix, as in `2/c3`.
 #[derive(Clone)]
 pub(crate) struct Draft {
     pub(crate) commit: CommitPoint,
@@ -311,7 +319,8 @@ impl Draft {
         }
     }
 
-    /// A full first point: config bundle, full manifest, key bundle with DEK 1, wraps.
+    /// Drafts a first backup with a config bundle, a full manifest, a key bundle with DEK 1, and
+    /// wrapped keys.
     pub(crate) fn first(world: &World, n: u8, lease: LeaseId) -> Self {
         let mut draft = Self::empty(world, n, Some(lease));
         draft.add(BundleKind::Config);
@@ -321,7 +330,8 @@ impl Draft {
         draft
     }
 
-    /// A point with one more config bundle and a delta manifest on the last full one.
+    /// Drafts a backup that adds a config bundle and a delta manifest based on the last full
+    /// manifest.
     pub(crate) fn delta(world: &World, n: u8, lease: LeaseId) -> Self {
         let mut draft = Self::empty(world, n, Some(lease));
         let head = world.head(n).unwrap();
@@ -335,21 +345,21 @@ impl Draft {
         draft
     }
 
-    /// A point with everything new, and everything old dropped.
+    /// Drafts a backup that replaces all existing bundles.
     pub(crate) fn repack(world: &World, n: u8, lease: LeaseId) -> Self {
         let mut draft = Self::first(world, n, lease);
         draft.dropped = world.head(n).unwrap().needs.iter().copied().collect();
         draft
     }
 
-    /// A statement that nothing changed.
+    /// Drafts a statement that nothing changed.
     pub(crate) fn unchanged(world: &World, n: u8) -> Self {
         let mut draft = Self::empty(world, n, None);
         draft.statement_signer = Some(signing_key(n));
         draft
     }
 
-    /// Adds a bundle of this kind, held by all three nodes, and gives its id.
+    /// Adds a bundle of this kind, held by all voters, and returns its ID.
     pub(crate) fn add(&mut self, kind: BundleKind) -> BundleId {
         let letter = match kind {
             BundleKind::Config => 'c',
@@ -411,13 +421,13 @@ impl Draft {
         }
     }
 
-    /// The added bundle with this letter.
+    /// Returns the added bundle with this letter.
     pub(crate) fn bundle(&mut self, letter: char) -> &mut DraftBundle {
         let label = self.label(letter);
         self.bundles.get_mut(&label).unwrap_or_else(|| panic!("no bundle {label}"))
     }
 
-    /// Whether it adds a bundle with this letter.
+    /// Returns whether the draft adds a bundle with this letter.
     pub(crate) fn has(&self, letter: char) -> bool {
         self.bundles.contains_key(&self.label(letter))
     }
@@ -432,7 +442,7 @@ impl Draft {
         self.bundles.remove(&label).unwrap_or_else(|| panic!("no bundle {label}"));
     }
 
-    /// Signs everything.
+    /// Builds the commit and signs its headers or statement.
     pub(crate) fn build(&self) -> CommitPoint {
         let mut commit = self.commit.clone();
         commit.content = match &self.statement_signer {

@@ -1,4 +1,4 @@
-//! Sessions: each request happens at most once.
+//! Tests for client sessions, which apply each request at most once.
 
 use coordinator_core::{
     AcquireEpoch, Applied, Command, ExpireSessions, Field, InitFleet, Limit, Outcome, Refusal,
@@ -10,7 +10,8 @@ use crate::scenario::{
     Draft, HOUR_MS, World, cluster, init_fleet, instance, lease, nodes, open_upload, seq, session,
 };
 
-/// A command whose every execution shows: each new instance gets a new epoch.
+/// Returns a command whose every execution is observable, because each new instance gets a new
+/// epoch.
 fn visible(n: u8) -> Command {
     Command::AcquireEpoch(AcquireEpoch { cluster: cluster(1), instance: instance(n) })
 }
@@ -34,11 +35,11 @@ fn session_repeat_gives_the_same_result_and_has_no_second_effect() {
     let first = send(&mut world, session(1), 1, visible(11));
     assert_eq!((first.outcome, first.events.len()), (acquired(2), 1));
     send(&mut world, session(1), 2, visible(12));
-    // Whatever the repeat says, the number is what counts.
+    // A retry is identified by its request number, not by its content.
     let repeat = send(&mut world, session(1), 1, visible(11));
     assert_eq!((repeat.outcome, repeat.events), (acquired(2), vec![]));
     assert_eq!(world.epoch(1), Epoch::new(3));
-    // The same number of another session is another request.
+    // Request numbers are scoped to their session.
     assert_eq!(send(&mut world, session(2), 1, visible(13)).outcome, acquired(4));
 }
 
@@ -49,7 +50,7 @@ fn session_keeps_refusals_that_time_does_not_heal() {
     let refused = send(&mut world, session(1), 1, early.clone()).outcome;
     assert!(matches!(refused, Outcome::Refused(Refusal::StaleEpoch { .. })));
     world.ok(visible(11));
-    // It would be accepted now, and is under a new number.
+    // The command would now be accepted, but only under a new request number.
     assert_eq!(send(&mut world, session(1), 1, early.clone()).outcome, refused);
     assert!(send(&mut world, session(1), 2, early).outcome.refusal().is_none());
 }
@@ -94,7 +95,7 @@ fn session_requests_may_overtake_each_other() {
     assert_eq!(send(&mut world, session(1), 1, visible(11)).outcome, acquired(3));
     assert_eq!(send(&mut world, session(1), 2, visible(12)).outcome, acquired(4));
     assert_eq!(send(&mut world, session(1), 1, visible(11)).outcome, acquired(3));
-    // One that comes after 64 larger ones is executed once and cannot be asked about again.
+    // Once 64 higher numbers have been seen, a late request is refused as expired.
     for number in 10..=74 {
         send(&mut world, session(1), number, init_fleet());
     }
@@ -107,7 +108,7 @@ fn session_numbers_begin_at_one() {
     let mut world = World::new();
     let refused = Outcome::Refused(Refusal::InvalidField { field: Field::RequestNumber });
     assert_eq!(send(&mut world, session(1), 0, visible(11)).outcome, refused);
-    // A number beyond the window of a new session belongs to one that has expired.
+    // A first request with a number beyond the window must belong to an expired session.
     assert_eq!(send(&mut world, session(1), 65, visible(11)).outcome, expired(session(1), 65));
     assert!(world.state.session(&session(1)).is_none());
     assert_eq!(send(&mut world, session(1), 64, visible(11)).outcome, acquired(2));
@@ -119,13 +120,13 @@ fn session_expires_after_a_day_without_use() {
     send(&mut world, session(1), 1, visible(11));
     send(&mut world, session(2), 1, visible(12));
     world.now_ms += 12 * HOUR_MS;
-    // A repeat is a use.
+    // A retry counts as activity.
     send(&mut world, session(2), 1, visible(12));
     world.now_ms += 12 * HOUR_MS;
     let now = LogTime::from_millis(world.now_ms);
     assert_eq!(world.state.sessions_due(now), [session(1)]);
     assert_eq!(world.state.sessions_due(LogTime::from_millis(world.now_ms - 1)), []);
-    // Asked for both and one that is gone, only the idle one ends.
+    // Of an idle, an active and an unknown session, only the idle one expires.
     let command = ExpireSessions { sessions: vec![session(1), session(2), session(3)] };
     let outcome = world.ok(Command::ExpireSessions(command));
     assert_eq!(outcome, Outcome::Expired { ended: 1, skipped: 2 });
@@ -152,7 +153,7 @@ fn session_number_is_bounded() {
     let expect = Refusal::LimitReached { limit: Limit::Sessions, have: 65_537, max: 65_536 };
     let outcome = send(&mut world, session(0xee), 1, Command::InitFleet(same.clone())).outcome;
     assert_eq!(outcome, Outcome::Refused(expect));
-    // Known sessions go on.
+    // Existing sessions keep working.
     let known = SessionId::from_bytes([0; 16]);
     let outcome = send(&mut world, known, 2, Command::InitFleet(same)).outcome;
     assert!(outcome.refusal().is_none());

@@ -1,4 +1,4 @@
-//! What people and planners ask.
+//! Tests for status and backup lookup queries on the replicated state.
 
 use proto_types::LogTime;
 
@@ -49,7 +49,7 @@ fn status_finds_the_point_of_a_moment() {
     assert_eq!(at(1_001_999), Some(2));
     assert_eq!(at(1_002_000), Some(3));
     assert_eq!(at(u64::MAX), Some(4));
-    // The points of one cluster are not those of its neighbour.
+    // Listing one cluster's backups excludes those of the adjacent cluster.
     let of_two: Vec<_> = world.state.points(&cluster(2)).map(|point| point.sequence).collect();
     assert_eq!(of_two, [seq(1)]);
 }

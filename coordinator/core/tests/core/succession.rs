@@ -1,4 +1,4 @@
-//! Certificate authorities that follow each other.
+//! Tests for CA rotation.
 
 use coordinator_core::{
     Command, KeysCommand, KeysProblem, Outcome, PartyId, Refusal, RevokeParty, SetAuthority, State,
@@ -36,7 +36,7 @@ fn problem(problem: KeysProblem) -> Refusal {
     Refusal::KeysRefused { problem }
 }
 
-/// With an authority and two clusters.
+/// Returns a world with a CA and two clusters.
 fn world() -> World {
     let mut world = World::new();
     world.ok(Command::SetAuthority(SetAuthority {
@@ -48,7 +48,7 @@ fn world() -> World {
     world
 }
 
-/// Every command, for the frozen bytes.
+/// Returns a sample of every command for the format fixtures.
 pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     vec![
         ("keys-succeed_authority", succeed("second", "link")),
@@ -57,7 +57,7 @@ pub(crate) fn commands() -> Vec<(&'static str, Command)> {
     ]
 }
 
-/// One in the middle of its second succession.
+/// Returns a state with its second CA rotation in progress.
 pub(crate) fn state() -> State {
     let mut world = world();
     world.ok(succeed("second", "link"));
@@ -91,7 +91,7 @@ fn authorities_overlap_until_nobody_needs_the_one_before() {
     let now = world.state.log_time();
     let left: Vec<PartyId> = world.state.left_behind(now).collect();
     assert_eq!(left, [PartyId::Agent(cluster(2))]);
-    // For one that was revoked nobody waits.
+    // The rotation does not wait for a revoked principal.
     world.ok(Command::RevokeParty(RevokeParty { party: PartyId::Agent(cluster(2)) }));
     assert_eq!(world.state.left_behind(now).count(), 0);
     assert_eq!(world.ok(end(false)), Outcome::KeysNoted { new: true });
@@ -105,7 +105,8 @@ fn authorities_overlap_until_nobody_needs_the_one_before() {
 #[test]
 fn authority_that_cannot_follow_is_refused() {
     let mut world = world();
-    // Another root without a word of the present one, and the same root with one.
+    // Rejected: a new root without a link from the current root, the same root with a link, and an
+    // empty root.
     for (root, link) in [("second", ""), ("first", "link"), ("", "link")] {
         assert_eq!(world.refused(succeed(root, link)).code(), Code::InvalidArgument, "{root:?}");
     }

@@ -1,4 +1,5 @@
-//! Frozen time (T1): nothing ends by time between a jump and its confirmation.
+//! Tests for frozen log time (invariant T1): nothing expires between a clock jump and its
+//! confirmation.
 
 use coordinator_core::{
     Command, ConfirmTime, Event, ExpireLeases, ExpireSessions, Freeze, FreezeTime, Jump, Outcome,
@@ -25,7 +26,7 @@ fn expire_sessions() -> Command {
     Command::ExpireSessions(ExpireSessions { sessions: vec![session(1)] })
 }
 
-/// One with an upload, a read and a session.
+/// Returns a world with an upload lease, a read lease and a session.
 fn world() -> World {
     let mut world = World::with_first_point();
     world.ok(open_upload(1, Epoch::new(1), lease(9), seq(1)));
@@ -54,18 +55,18 @@ fn invariant_t1_frozen_time_ends_nothing_until_it_is_confirmed() {
 
     world.ok(Command::RaiseFinding(finding));
 
-    // Elapsed time goes on, far past the end of everything: nothing ends.
+    // Nothing expires, even long after every deadline has passed.
     world.now_ms += 30 * 24 * HOUR_MS;
     for command in [expire_leases(), expire_sessions()] {
         let refusal = world.refused(command);
         assert_eq!(refusal, Refusal::TimeFrozen);
         assert_eq!(refusal.code(), Code::TimeFrozen);
     }
-    // Said again, it is the same freeze.
+    // A repeated command keeps the existing freeze.
     assert_eq!(world.ok(freeze(-1)), Outcome::TimeFrozen { new: false });
     assert_eq!(world.state.freeze().unwrap().since, frozen_at);
 
-    // Confirmed a year ahead: what had not ended lives on as if it were used just now.
+    // Confirming a time one year ahead treats the remaining leases and sessions as just used.
     world.now_ms += year_ms;
     let now = LogTime::from_millis(world.now_ms);
     let applied = world.run(confirm());
@@ -76,7 +77,7 @@ fn invariant_t1_frozen_time_ends_nothing_until_it_is_confirmed() {
     assert_eq!(world.ok(expire_leases()), Outcome::Expired { ended: 0, skipped: 2 });
     assert_eq!(world.ok(expire_sessions()), Outcome::Expired { ended: 0, skipped: 1 });
 
-    // And ends by time as ever.
+    // They then expire normally.
     world.now_ms += 30 * 24 * HOUR_MS;
     assert_eq!(world.ok(expire_leases()), Outcome::Expired { ended: 2, skipped: 0 });
     assert_eq!(world.ok(expire_sessions()), Outcome::Expired { ended: 1, skipped: 0 });

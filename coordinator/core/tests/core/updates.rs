@@ -1,5 +1,6 @@
-//! Updates lead from the state before an entry to the one after it. Every entry of every test here is held
-//! against that, by rows that are compared one by one.
+//! Checks that watch updates transform the state before a log entry into the state after it.
+//!
+//! The row-by-row comparison runs for every entry that the tests in this crate apply.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +9,10 @@ use proto_types::ClusterId;
 
 use crate::scenario::World;
 
-/// Beyond these, comparing all rows at each entry would take longer than the tests.
+/// Maximum number of backups to compare. With more, the comparison would dominate the test time.
 const POINTS_MAX: usize = 400;
 
-/// What a client keeps: for each cluster and name a text.
+/// A client's view of the state: a text value for each cluster and name.
 type Mirror = BTreeMap<(Option<ClusterId>, String), String>;
 
 fn cluster_text(row: &coordinator_core::Cluster, is_revoked: bool) -> String {
@@ -41,8 +42,7 @@ fn listed(state: &State) -> Option<Mirror> {
     Some(mirror)
 }
 
-/// # Panics
-/// When an update is missing, or one says nothing new.
+/// Panics if an update is missing or redundant.
 pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
     let updates = before.watched().updates(after);
     let is_new_log =
@@ -83,7 +83,7 @@ pub(crate) fn check(before: &State, after: &State, events: &[Event]) {
     assert_eq!(mirror, expected);
 }
 
-/// Maps of several levels, whose shared parts are passed over.
+/// Uses enough backups for multi-level maps, whose shared subtrees the diff skips.
 #[test]
 fn updates_of_one_entry_among_hundreds_of_points_are_that_entrys() {
     let mut world = World::with_first_point();

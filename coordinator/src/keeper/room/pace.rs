@@ -1,18 +1,20 @@
-//! In how long nothing is left of something that becomes less: decided over samples. A jump, as when somebody copies a
-//! large file or removes one, is no pace: the time that is looked back on is cut into fifths, and the middle one counts.
+//! Forecasts from samples when a shrinking resource will be exhausted.
+//!
+//! The sampled period is split into five parts and the median rate is used, so that a one-time
+//! jump, such as copying or deleting a large file, is ignored.
 
 const PARTS: u64 = 5;
-/// Less is no time from which to tell anything.
+/// Minimum sampled period for a forecast.
 const LOOKED_BACK_MIN_MS: u64 = 5 * HOUR_MS;
-/// Nobody can tell further ahead than a few times what was looked back on.
+/// A forecast reaches at most this many times the sampled period into the future.
 const AHEAD_PER_LOOKED_BACK: u64 = 4;
 const HOUR_MS: u64 = 3_600_000;
 
-/// What was left at one time, in milliseconds.
+/// A time in milliseconds and the amount remaining at that time.
 pub(super) type Left = (u64, u64);
 
-/// In how many milliseconds nothing is left, if that is within `horizon_ms`. The samples are in the order of their
-/// times.
+/// Returns the milliseconds until the resource is exhausted, if that is within `horizon_ms`. The
+/// samples must be sorted by time.
 pub(super) fn gone_in(samples: &[Left], horizon_ms: u64) -> Option<u64> {
     let (&(first, _), &(last, left)) = (samples.first()?, samples.last()?);
     let looked_back = last.checked_sub(first).filter(|span| *span >= LOOKED_BACK_MIN_MS)?;
@@ -36,7 +38,7 @@ mod tests {
     const WEEK_HOURS: u64 = 7 * 24;
     const GIB: u64 = 1 << 30;
 
-    /// One sample an hour, of what `left` says.
+    /// Returns hourly samples of the function `left`.
     fn hours(count: u64, left: impl Fn(u64) -> u64) -> Vec<Left> {
         (0..=count).map(|hour| (hour * HOUR_MS, left(hour))).collect()
     }
@@ -47,17 +49,17 @@ mod tests {
 
     #[test]
     fn what_becomes_less_all_the_time_is_told_days_ahead() {
-        // 24 GiB a day.
+        // Uses 24 GiB per day.
         assert_eq!(days_left(&hours(48, |hour| (150 - hour) * GIB)), Some(4));
         assert_eq!(days_left(&hours(WEEK_HOURS, |hour| (300 - hour) * GIB)), Some(5));
         assert_eq!(days_left(&hours(WEEK_HOURS, |hour| (400 - hour) * GIB)), None, "far away");
-        // Four hours say nothing, and ten not what is in three days.
+        // Four hours of samples are too few, and ten hours cannot predict three days ahead.
         assert_eq!(days_left(&hours(4, |hour| (10 - hour) * GIB)), None);
         assert_eq!(days_left(&hours(10, |hour| (82 - hour) * GIB)), None);
         assert_eq!(days_left(&hours(10, |hour| (40 - hour) * GIB)), Some(1));
-        // Each night's backup.
+        // A nightly backup.
         assert_eq!(days_left(&hours(WEEK_HOURS, |hour| (100 - 10 * (hour / 24)) * GIB)), Some(4));
-        // Nothing is left already.
+        // Already exhausted.
         assert_eq!(days_left(&hours(WEEK_HOURS, |hour| 100_u64.saturating_sub(hour))), Some(0));
     }
 
@@ -66,15 +68,15 @@ mod tests {
         for at in 0..=WEEK_HOURS {
             let large_file = |hour| if hour < at { 500 * GIB } else { 100 * GIB };
             assert_eq!(days_left(&hours(WEEK_HOURS, large_file)), None, "a copy in hour {at}");
-            // One that takes six hours.
+            // A copy that takes six hours.
             let slow = |hour: u64| (500 - 60 * hour.saturating_sub(at).min(6)) * GIB;
             assert_eq!(days_left(&hours(WEEK_HOURS, slow)), None, "a long copy from hour {at}");
-            // Somebody made room, and it goes on.
+            // Space is freed once, and the growth continues.
             let cleaned = |hour| (300 - hour + if hour < at { 0 } else { 20 }) * GIB;
             let found = days_left(&hours(WEEK_HOURS, cleaned));
             assert!(matches!(found, Some(5 | 6)), "made room in hour {at}: {found:?}");
         }
-        // What comes and goes each day.
+        // Usage that rises and falls every day.
         assert_eq!(days_left(&hours(WEEK_HOURS, |hour| (100 - 2 * (hour % 24)) * GIB)), None);
         assert_eq!(days_left(&hours(WEEK_HOURS, |_| 5)), None);
         assert_eq!(days_left(&[]), None);

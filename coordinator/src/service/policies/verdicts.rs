@@ -1,4 +1,5 @@
-//! Policies, and what they make of a cluster's points, as messages. Pure.
+//! Pure conversions of retention policies, and of their results for a cluster's backups, to API
+//! messages.
 
 use std::sync::Arc;
 
@@ -8,10 +9,10 @@ use proto_types::{ClusterId, LogIndex, LogTime};
 
 use crate::service::convert;
 
-/// Points in one message: some hundred bytes each.
+/// Number of backups per message. Each takes a few hundred bytes.
 const POINTS_AT_ONCE: usize = 1000;
 
-/// What is supposed to be otherwise.
+/// A hypothetical policy or label change to evaluate.
 #[derive(Debug, Clone)]
 pub(super) enum Change {
     None,
@@ -40,7 +41,8 @@ impl Change {
         !matches!(self, Self::Labels(other, _) if *other != cluster.id)
     }
 
-    /// The cluster's verdict, and after it those of its points where they are asked for.
+    /// Evaluates retention for a cluster. Returns the cluster's summary, followed by the result for
+    /// each backup if `with_points` is set.
     pub(super) fn judge(
         &self,
         state: &State,

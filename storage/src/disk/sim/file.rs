@@ -1,4 +1,5 @@
-//! Open files and locks of a simulated disk: paths into its state that a crash makes useless.
+//! File handles and locks of the simulated disk. They refer to its shared state and are invalidated
+//! by a crash.
 
 use std::io;
 use std::path::PathBuf;
@@ -10,10 +11,10 @@ use crate::disk::{DiskFile, DiskLock};
 #[derive(Debug)]
 pub(super) struct SimFile {
     pub(super) disk: SimDisk,
-    /// The name it was opened under, for faults and the list of syncs.
+    /// The path that the file was opened with, for fault matching and the sync log.
     pub(super) path: PathBuf,
     pub(super) inode: u64,
-    /// The life of the disk it was opened in: none outlives a crash.
+    /// The disk's crash count when the file was opened. A handle does not survive a crash.
     pub(super) life: u64,
 }
 

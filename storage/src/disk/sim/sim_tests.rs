@@ -1,3 +1,5 @@
+//! Tests for the simulated disk's crash and fault behavior.
+
 use super::*;
 
 fn path(text: &str) -> &Path {
@@ -66,7 +68,7 @@ fn sim_disk_forgets_what_a_failed_sync_was_to_write() {
             file.write_at(0, b"two").unwrap();
             disk.rename(path("/a"), path("/b")).unwrap();
         }
-        // All succeed now; without the new writes, on nothing.
+        // All syncs succeed now, but without the new writes they persist nothing.
         file.sync_data().unwrap();
         disk.sync_dir(path("/")).unwrap();
         disk.sync_all(path("/")).unwrap();

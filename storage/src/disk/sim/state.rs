@@ -1,5 +1,5 @@
-//! The state of a simulated disk: inodes with durable and pending content, names with a durable
-//! and a current side, and the faults that were asked for.
+//! The state of a simulated disk: inodes with durable and pending contents, durable and current
+//! directory entries, and the injected faults.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -9,7 +9,7 @@ use super::{Loss, Operation, SyncCall};
 use crate::disk::steps::{self, Action};
 use crate::disk::{Entry, EntryKind};
 
-/// What a name stands for.
+/// The target of a directory entry.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Target {
     File(u64),
@@ -20,7 +20,7 @@ enum Target {
 struct Inode {
     durable: Vec<u8>,
     current: Vec<u8>,
-    /// Since the last sync, in order.
+    /// Changes since the last sync, in order.
     pending: Vec<Change>,
 }
 
@@ -43,8 +43,8 @@ pub(super) struct State {
     inodes: BTreeMap<u64, Inode>,
     current: BTreeMap<PathBuf, Target>,
     durable: BTreeMap<PathBuf, Target>,
-    /// Names whose change a failed sync forgot: no later sync makes it durable, only another
-    /// change of the same name does.
+    /// Entries whose change was dropped by a failed sync. No later sync makes such an entry durable
+    /// until it is changed again.
     forgotten: BTreeSet<PathBuf>,
     next_inode: u64,
     life: u64,
@@ -54,7 +54,7 @@ pub(super) struct State {
     pub(super) steps: BTreeSet<String>,
     pub(super) fail_from: Option<u64>,
     pub(super) faults: Vec<PathFault>,
-    /// Where the process is to die, and whether it has.
+    /// The operation and path fragment at which the process is killed.
     pub(super) kill_at: Option<(Operation, String)>,
     is_killed: bool,
     pub(super) syncs: Vec<SyncCall>,
@@ -63,7 +63,7 @@ pub(super) struct State {
 }
 
 impl State {
-    /// Remembers that a step of this name was tried.
+    /// Records that this step was attempted.
     pub(super) fn note(&mut self, action: Action, path: &Path, to: Option<&Path>) {
         let name = steps::name(action, path, to);
         if !self.steps.contains(&name) {
@@ -71,7 +71,7 @@ impl State {
         }
     }
 
-    /// Every operation begins here: counts it and fails it where that was asked for.
+    /// Counts an operation and applies any injected fault. Every operation starts here.
     pub(super) fn step(&mut self, operation: Operation, path: &Path) -> io::Result<()> {
         if !matches!(operation, Operation::Read | Operation::Open) {
             self.operations += 1;
@@ -99,8 +99,8 @@ impl State {
         Ok(())
     }
 
-    /// [`State::step`] of a sync: where a fault was asked for, what it was to write is forgotten. A
-    /// power cut or the end of the process is no such fault: then the crash decides.
+    /// Like [`State::step`], for a sync. An injected fault drops the pending changes. A power
+    /// failure or a killed process does not, because the crash then determines what is lost.
     pub(super) fn step_sync(
         &mut self,
         operation: Operation,
@@ -137,7 +137,7 @@ impl State {
         dirs.iter().for_each(|dir| self.forget_dir(dir));
     }
 
-    /// Changes what a name stands for.
+    /// Sets or removes a directory entry.
     fn set_name(&mut self, path: &Path, target: Option<Target>) {
         self.forgotten.remove(path);
         match target {
@@ -156,7 +156,7 @@ impl State {
         self.faults.push(PathFault { operation, fragment: fragment.to_owned(), kind, times });
     }
 
-    /// Notes a sync; says whether it is to be carried out.
+    /// Records a sync and returns `true` if it should take effect.
     pub(super) fn notes_sync(&mut self, operation: Operation, path: &Path) -> bool {
         let at = self.syncs.len();
         let (number, path) = (self.operations, path.to_owned());
@@ -178,15 +178,15 @@ impl State {
         self.faults.clear();
         self.kill_at = None;
         self.is_killed = false;
-        // A power cut that was set up and has not come yet outlives a killed process.
+        // A scheduled power failure that has not triggered yet survives a killed process.
         if loss != Loss::Nothing || self.fail_from.is_some_and(|from| self.operations >= from) {
             self.fail_from = None;
         }
         if loss == Loss::Nothing {
-            // The kernel lives on: what it was given stays written, and stays unsynced.
+            // The kernel keeps running, so written data stays visible and unsynced.
             return;
         }
-        // A name whose directory is gone is gone with it.
+        // An entry is lost if its parent directory is lost.
         let mut names: BTreeMap<PathBuf, Target> = BTreeMap::new();
         for (path, target) in &self.durable {
             let parent = path.parent().unwrap_or(Path::new(""));
@@ -335,7 +335,8 @@ impl State {
 
     pub(super) fn sync_file(&mut self, inode: u64) {
         if let Some(inode) = self.inodes.get_mut(&inode) {
-            // Replayed, not copied: an append to a large file stays cheap.
+            // Replay the changes instead of copying the contents, so that appending to a large file
+            // stays cheap.
             for change in std::mem::take(&mut inode.pending) {
                 change.apply(&mut inode.durable, usize::MAX);
             }
@@ -468,7 +469,7 @@ impl State {
 }
 
 impl Change {
-    /// Applies the change, of a write only the first `limit` bytes.
+    /// Applies the change. For a write, only the first `limit` bytes are applied.
     fn apply(&self, content: &mut Vec<u8>, limit: usize) {
         match self {
             Self::Write { offset, bytes } => {

@@ -1,4 +1,4 @@
-//! A started controller with a client that trusts only its certificate.
+//! A running fake controller with a client that trusts only its certificate.
 
 use std::io::{Read, Write};
 use std::net::IpAddr;
@@ -15,7 +15,7 @@ pub(crate) struct Client {
     http: reqwest::Client,
 }
 
-/// A Secret whose key 1 repeats one byte.
+/// Returns a Secret whose key 1 consists of one repeated byte.
 pub(crate) fn keys(byte: u8) -> Keys {
     Keys::from([(1, vec![byte; 32])])
 }
@@ -51,7 +51,7 @@ impl Client {
         self.http.request(method.parse().unwrap(), format!("https://neuvector:10443{path}"))
     }
 
-    /// A request in a new session of `admin`.
+    /// Builds a request in a new `admin` session.
     pub(crate) fn admin(&self, method: &str, path: &str) -> RequestBuilder {
         self.request(method, path).header("x-auth-token", self.controller.add_session())
     }
@@ -62,7 +62,7 @@ impl Client {
         gunzip(&response.bytes().await.unwrap())
     }
 
-    /// Imports a file, and returns what the polls said, up to the one that is final.
+    /// Imports a file and returns all poll responses, including the final one.
     pub(crate) async fn import(&self, text: &str) -> Vec<(u16, Value)> {
         let upload = form(self.admin("POST", "/v1/file/config"), "configuration", &gzip(text));
         let (status, accepted) = send(upload).await;

@@ -1,4 +1,5 @@
-//! The exports of a real controller, which lie beside the project, served again.
+//! Tests that serve exports recorded from a real controller. The recordings are stored outside the
+//! repository.
 
 use std::path::{Path, PathBuf};
 
@@ -41,7 +42,7 @@ impl Data {
     }
 }
 
-/// An export without the one thing that differs from call to call.
+/// Removes the creation time, which differs between exports.
 pub(crate) fn timeless(export: &str) -> String {
     let (before, after) = export.split_once("\"created_at\":\"").unwrap();
     format!("{before}{}", &after["2000-01-01T00:00:00Z".len()..])
@@ -63,7 +64,8 @@ async fn objects_look_as_they_did() {
     let Some(data) = Data::find() else { return };
     let client = Client::new(start(State::Export(data.bytes("small/full.conf.gz")))).await;
     for (path, recorded) in data.json("small/rest-objects.json").as_object().unwrap() {
-        // The controller's own description is all ids and times; the transcript covers it.
+        // The controller's own description consists of IDs and times. The transcript test covers
+        // it.
         if path != "/v1/controller" {
             assert_eq!(&send(client.admin("GET", path)).await.1, recorded, "{path}");
         }

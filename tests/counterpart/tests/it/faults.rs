@@ -1,4 +1,4 @@
-//! What goes wrong, tried on the invented example.
+//! Tests of injected faults on the example state.
 
 use std::time::{Duration, Instant};
 

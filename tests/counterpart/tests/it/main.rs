@@ -1,4 +1,4 @@
-//! Tests of the counterpart itself.
+//! Tests of the fake NeuVector controller.
 
 mod client;
 mod data;

@@ -1,4 +1,4 @@
-//! Single objects written by REST.
+//! Tests of REST writes to individual objects.
 
 use counterpart::State;
 use serde_json::{Value, json};

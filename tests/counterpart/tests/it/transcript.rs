@@ -1,9 +1,9 @@
-//! Replays the requests that were recorded at a real controller.
+//! Replays requests recorded from a real controller.
 //!
-//! Status, `Content-Type`, `Content-Encoding`, `Content-Disposition` and the body must be equal.
-//! The exceptions are [`VARYING`], [`UNORDERED`] and the steps named in [`comparable`]. YAML is
-//! compared by what it says. Exports were recorded as a length; they are compared with the
-//! exports of the set `small`, but for the time in the header and the line of the new API key.
+//! The status, `Content-Type`, `Content-Encoding`, `Content-Disposition` and body must match,
+//! except for [`VARYING`], [`UNORDERED`] and the steps listed in [`comparable`]. YAML is compared
+//! after parsing. The recording has only the length of each export, so exports are compared with
+//! the `small` set, ignoring the header's timestamp and the new API key's line.
 
 use counterpart::{Start, State};
 use serde_json::{Value, json};
@@ -13,7 +13,7 @@ use crate::data::{Data, timeless};
 
 /// Fields that differ between any two runs. Only their presence and type are compared.
 const VARYING: [&str; 16] = [
-    // Tokens, secrets and ids.
+    // Tokens, secrets and IDs.
     "token",
     "temp_token",
     "apikey_secret",
@@ -33,7 +33,7 @@ const VARYING: [&str; 16] = [
     "joined_at",
 ];
 
-/// Lists that the real controller makes from sets, in another order each time.
+/// Lists that the real controller builds from sets, so their order varies.
 const UNORDERED: [&str; 2] = ["global_permissions", "fail_to_decrypt_key_fields"];
 
 fn normalise(value: &mut Value, unordered: bool) {
@@ -57,22 +57,23 @@ fn normalise(value: &mut Value, unordered: bool) {
     }
 }
 
-/// What is compared of an answer, be it `ours` or the recorded one. Steps count from 0.
+/// Normalizes a response for comparison. `ours` is false for the recorded response. Steps are
+/// numbered from 0.
 fn comparable(step: usize, mut body: Value, ours: bool) -> Value {
     let mut blank = |pointer: &str| drop(body.pointer_mut(pointer).expect(pointer).take());
     match step {
-        // The container's id, and its name, which holds the id of the pod.
+        // The container's ID, and its name, which includes the pod's ID.
         17 => ["/controllers/0/id", "/controllers/0/name"].into_iter().for_each(blank),
-        // The alert is in our own words, and its id is their hash.
+        // The fake words the alert differently, and the ID is a hash of the message.
         20 | 21 | 23 => {
             blank("/acceptable_alerts/other_alerts/data/0/id");
             blank("/acceptable_alerts/other_alerts/data/0/message");
         }
-        // How far an import of YAML had come when it was polled.
+        // The progress of a YAML import at the time of the poll.
         43 | 47 => blank("/data/percentage"),
-        // The real log did not yet have the 5 newest events, and its 15 oldest are of the filling,
-        // which was not recorded. Of the other 25 it is compared who did what: messages are in
-        // our own words, and addresses and requests are not logged.
+        // The real log did not yet have the 5 newest events, and its 15 oldest come from unrecorded
+        // setup. For the other 25, compare only the user and action: the fake words messages
+        // differently and does not log addresses or requests.
         66 => {
             let events = body["events"].as_array().unwrap().iter().skip(if ours { 5 } else { 0 });
             let fields = ["name", "category", "level", "user", "user_roles", "cluster_name"];
@@ -84,7 +85,7 @@ fn comparable(step: usize, mut body: Value, ours: bool) -> Value {
     body
 }
 
-/// An export without what a new API key and the time make different.
+/// Returns the lines of an export without the timestamp and the new API key.
 fn lasting(export: &str) -> Vec<String> {
     let export = timeless(export);
     export.lines().filter(|line| !line.contains("secret_key_hash")).map(str::to_owned).collect()

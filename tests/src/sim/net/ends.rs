@@ -1,4 +1,4 @@
-//! What a host sees of the network: sockets, a door to listen at, and the ends of connections.
+//! The socket interface of the simulated network: connecting, listening, and byte streams.
 
 use std::io;
 use std::net::SocketAddr;
@@ -26,7 +26,7 @@ impl Net for Sockets {
                 let at = inner.now + inner.way();
                 inner.plan(at, Event::Knock { from: self.host, to, answer });
             }
-            // Without an answer the caller's own deadline ends it.
+            // If there is no response, wait until the caller times out.
             match answered.await {
                 Ok(result) => result,
                 Err(_) => std::future::pending().await,

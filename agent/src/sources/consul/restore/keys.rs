@@ -1,4 +1,4 @@
-//! Chosen keys back into a Consul that runs, each with its flags and by check-and-set.
+//! Restores selected KV entries to a running Consul, with their flags, using check-and-set.
 
 use agent_archive::consul::Key;
 use base64::Engine;
@@ -17,7 +17,8 @@ use crate::restore::{
     SafetyFile, Step,
 };
 
-/// What a safety file has in place of a snapshot: keys as Consul's API gives them.
+/// The file that a safety file contains instead of a snapshot: KV entries in the format of Consul's
+/// API.
 pub(super) const FILE: &str = "kv.json";
 const CALLS_AT_ONCE: usize = 8;
 
@@ -25,7 +26,7 @@ const CALLS_AT_ONCE: usize = 8;
 #[serde(rename_all = "PascalCase")]
 struct Entry {
     key: String,
-    /// In base64.
+    /// Base64-encoded.
     value: Option<String>,
     flags: u64,
     modify_index: u64,
@@ -67,7 +68,7 @@ pub(super) struct Keys<'p> {
     keys: Vec<One>,
 }
 
-/// Whether a URL can have it as it is.
+/// Returns whether the key's name can be used in a URL path without being normalized.
 fn can_be_named(key: &Key) -> bool {
     let name = std::str::from_utf8(&key.name).unwrap_or_default();
     name.strip_suffix('/').unwrap_or(name).split('/').all(|part| !["", ".", ".."].contains(&part))
@@ -82,7 +83,8 @@ async fn read(consul: &Reached, path: &str) -> Result<Option<Key>, ServerError> 
     Ok(answer.json::<Vec<Entry>>()?.into_iter().find_map(Entry::into_key))
 }
 
-/// `kept`: the keys of a safety file.
+/// Plans the restore of the selected keys. `kept` holds the entries from a safety file, if one is
+/// being restored.
 pub(super) async fn plan<'p>(
     share: Share<'p>,
     consul: Reached,
@@ -173,7 +175,7 @@ impl Keys<'_> {
         }
     }
 
-    /// With whether it was compared.
+    /// Compares one key with the backup. Also returns whether the comparison took place.
     async fn compared(&self, One { key, line, failure, .. }: &One) -> (ItemReport, bool) {
         if let Some(failure) = failure {
             return (line.ended(Outcome::Failed, failure), false);

@@ -1,5 +1,7 @@
-//! The whole state back into Consul, which answers when it has taken it in. Before and after, a snapshot of its own is
-//! taken: the one is kept, the other compared.
+//! Restores Consul's whole state from a snapshot. Consul responds once it has applied the snapshot.
+//!
+//! A live snapshot is taken before the restore for the safety file, and another afterwards for
+//! comparison.
 
 use std::collections::BTreeMap;
 
@@ -15,11 +17,11 @@ use crate::restore::{
     Action, Difference, Kept, Outcome, Part, Planned, Report, RestoreError, Run, SafetyFile, Step,
 };
 
-/// A snapshot with the marks of its keys.
+/// A snapshot with the fingerprints of its keys.
 struct Seen {
     snapshot: Snapshot,
     marks: BTreeMap<Vec<u8>, Mark>,
-    /// Its bootstrap token.
+    /// The snapshot's ACL bootstrap token.
     token: Option<Token>,
 }
 
@@ -33,7 +35,7 @@ impl Seen {
         .await
     }
 
-    /// The keys that `now` has otherwise, each with how.
+    /// Returns the keys that differ in `now`, each with a description of the difference.
     fn differing(&self, now: &Self) -> Vec<(String, &'static str)> {
         let own = self.marks.iter().filter_map(|(path, mark)| match now.marks.get(path) {
             None => Some((path, "only in the backup")),
@@ -63,7 +65,7 @@ pub(super) async fn plan(share: Share<'_>, consul: Reached) -> Result<State<'_>,
     let snapshot = share.snapshot().await?;
     snapshot.require_exact(Product::Consul)?;
     let past = Seen::of(snapshot).await?;
-    // Taking one and restoring one are the same right.
+    // Taking and restoring a snapshot require the same permission.
     let before = match look(&consul, consul.token.as_ref()).await {
         Err(miss) if miss.code() == Code::PermissionDenied => {
             return Err(forbidden("take and restore snapshots"));
@@ -139,7 +141,7 @@ impl Part for State<'_> {
                 return Ok(report);
             }
             report.bytes_written = self.line.bytes;
-            // Tokens are those of the point now.
+            // Consul now accepts the tokens from the backup.
             let token = self
                 .past
                 .token

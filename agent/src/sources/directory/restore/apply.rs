@@ -1,7 +1,12 @@
-//! Carrying a plan out, in this order: directories, so that there is a place for everything;
-//! files; further names and links; then the directories' own attributes, deepest first, because
-//! making something in a directory moves its time; then one sync of the whole file system, which
-//! is far cheaper than one per file.
+//! Applies a directory restore plan.
+//!
+//! The order is:
+//! - directories, so that every item has a parent
+//! - files
+//! - hard links and symbolic links
+//! - directory attributes, deepest first, because creating an entry changes its directory's
+//!   timestamps
+//! - one sync of the whole file system, which is much cheaper than one per file
 
 use std::collections::HashMap;
 use std::sync::atomic::{AtomicU64, AtomicUsize, Ordering};
@@ -18,7 +23,7 @@ use crate::point_store::coalesce;
 use crate::progress::{Phase, Progress, ProgressEvent};
 use crate::restore::{Action, RestoreError};
 
-/// Returns the bytes of content that were written.
+/// Applies the plan and returns the number of content bytes written.
 pub(super) async fn apply(
     point: &OpenedPoint,
     plan: &Arc<TreePlan>,
@@ -60,7 +65,7 @@ pub(super) async fn apply(
     Ok(work.bytes_done.load(Ordering::Relaxed))
 }
 
-/// A key bundle that lacks a secret is found out before anything is touched.
+/// Verifies that the key bundle has every required secret before anything is written.
 fn check_secrets(point: &OpenedPoint, work: &Work) -> Result<(), PointError> {
     for (_, item) in work.files_to_write() {
         for piece in &item.content {
@@ -72,7 +77,8 @@ fn check_secrets(point: &OpenedPoint, work: &Work) -> Result<(), PointError> {
     Ok(())
 }
 
-/// For each hard-linked file, the name that is written; the others become links to it.
+/// Chooses the plan entry to write for each group of hard links. The other entries become links to
+/// it.
 fn leaders(plan: &TreePlan, manifest: &Manifest) -> HashMap<(String, u64), usize> {
     let mut leaders = HashMap::new();
     for (at, planned) in plan.items.iter().enumerate() {
@@ -97,14 +103,14 @@ struct Work {
     items_done: AtomicU64,
 }
 
-/// A file of several pieces, which come in any order and on two threads.
+/// A file whose pieces are being written. They arrive in any order, on two threads.
 struct Growing {
     at: usize,
     pending: AtomicUsize,
     begun: Mutex<bool>,
 }
 
-/// One piece and where it goes.
+/// The destination of one piece.
 struct Part {
     file: Arc<Growing>,
     offset: u64,
@@ -116,13 +122,13 @@ impl Work {
         (planned, &self.manifest.items[planned.index])
     }
 
-    /// The place in the plan of the name that stands for a hard-linked file.
+    /// Returns the plan index of the entry that is written for the item's group of hard links.
     fn leader(&self, item: &Item) -> Option<usize> {
         let group = item.hard_link?;
         self.leaders.get(&(item.key.source.clone(), group)).copied()
     }
 
-    /// Files whose content is written, by their place in the plan.
+    /// Returns the files whose content must be written, with their plan indexes.
     fn files_to_write(&self) -> impl Iterator<Item = (usize, &Item)> {
         (0..self.plan.items.len()).filter_map(|at| {
             let (planned, item) = self.planned(at);
@@ -142,8 +148,8 @@ impl Work {
                 Action::Overwrite if planned.reason != Reason::AttributesDiffer => {
                     target.make_directory(&planned.path, Some(item), true)?;
                 }
-                // At once, so that what is restored into it is never seen by more than the point
-                // lets see, and a restore that is interrupted and started again finds its own.
+                // Set the root's attributes immediately, so that restored files are never more
+                // exposed than in the backup, and a restarted restore recognizes the directory.
                 Action::Adjust if planned.path.is_empty() => {
                     target.make_directory(&planned.path, Some(item), false)?;
                 }
@@ -155,7 +161,7 @@ impl Work {
         Ok(())
     }
 
-    /// Files without a blob in a config bundle: empty ones, holes, secrets.
+    /// Writes the files that have no blob in a config bundle: empty files, holes and secrets.
     fn write_small(&self, target: &Tree) -> Result<(), DirectoryError> {
         for (at, item) in self.files_to_write() {
             if item.content.iter().any(|piece| piece.config_blob().is_some()) {
@@ -169,7 +175,7 @@ impl Work {
         Ok(())
     }
 
-    /// The pieces of a file that are in the key bundle. It may have others beside them.
+    /// Writes the pieces of a file that are in the key bundle. The file may also have other pieces.
     fn write_secrets(
         &self,
         target: &Tree,
@@ -189,7 +195,7 @@ impl Work {
         Ok(())
     }
 
-    /// The blobs to fetch, each with the piece it is.
+    /// Returns the blobs to fetch, each with its destination.
     fn wanted(&self) -> Vec<(BundleId, BlobRef, Part)> {
         let mut wanted = Vec::new();
         for (at, item) in self.files_to_write() {
@@ -216,10 +222,11 @@ impl Work {
         let file = {
             let mut begun = part.file.begun.lock().unwrap_or_else(PoisonError::into_inner);
             let file = if *begun {
-                // A descriptor per unfinished file could be too many: each piece opens anew.
+                // Reopen the file for each piece, because one descriptor per unfinished file could
+                // exceed the limit.
                 target.reopen_file(path)?
             } else {
-                // A single piece needs no length before it is written.
+                // A file with a single piece does not need its length set first.
                 let alone = item.content.len() == 1;
                 let file = target.begin_file(path, if alone { 0 } else { item.size })?;
                 self.write_secrets(target, &file, part.file.at)?;
@@ -262,7 +269,8 @@ impl Work {
         });
     }
 
-    /// Further names of files, symbolic links, and files that only need their attributes.
+    /// Creates hard links and symbolic links, and updates files that only need their attributes
+    /// set.
     fn make_names(&self, target: &Tree) -> Result<(), DirectoryError> {
         for (at, planned) in self.plan.items.iter().enumerate() {
             let item = &self.manifest.items[planned.index];
@@ -304,7 +312,7 @@ impl Work {
         Ok(())
     }
 
-    /// Attributes of directories, deepest first.
+    /// Sets directory attributes, deepest first.
     fn finish_directories(&self, target: &Tree) -> Result<(), DirectoryError> {
         for planned in self.plan.items.iter().rev() {
             let item = &self.manifest.items[planned.index];

@@ -1,5 +1,6 @@
-//! Extended attributes of what is restored: which of them belong to a file wherever it is, and so are compared, set
-//! and taken away. Others are the machine's to give, as its security labels are.
+//! Compares and removes extended attributes during a restore.
+//!
+//! Only portable attributes are managed. Others, such as security labels, are assigned by the host.
 
 use std::os::fd::AsFd;
 
@@ -11,21 +12,21 @@ use super::tree::Excuse;
 use crate::sources::Attribute;
 use crate::sources::directory::attributes_of;
 
-/// Rights beside those of the mode.
+/// POSIX ACL attributes.
 const ACCESS_LISTS: [&[u8]; 2] = [b"system.posix_acl_access", b"system.posix_acl_default"];
-/// What a program may do without being root; only root gives it.
+/// The file capabilities attribute, which only root can set.
 const CAPABILITIES: &[u8] = b"security.capability";
 
 fn is_access_list(name: &[u8]) -> bool {
     ACCESS_LISTS.contains(&name)
 }
 
-/// Whether an attribute is a file's own, and this process may set it.
+/// Returns whether the attribute is portable and this process may set it.
 fn is_own(name: &[u8], rights: Rights) -> bool {
     name.starts_with(b"user.") || is_access_list(name) || (rights.owners && name == CAPABILITIES)
 }
 
-/// Whether extended attributes are equal, as far as they could be set.
+/// Returns whether the extended attributes match, ignoring those that could not be set.
 pub(super) fn are_equal(
     item: &Item,
     fd: impl AsFd,
@@ -34,7 +35,7 @@ pub(super) fn are_equal(
 ) -> Result<bool, ObserveError> {
     let there = attributes_of(&fd).map_err(|_| std::io::Error::other("attributes"))?;
     let has = |name: &[u8]| there.iter().any(|found| found.name == name);
-    // Not every file system has these lists.
+    // Not every file system supports ACLs.
     let is_possible = |name: &[u8]| {
         !is_access_list(name)
             || has(name)
@@ -48,7 +49,7 @@ pub(super) fn are_equal(
     Ok(wanted.filter(comparable).eq(found.filter(comparable)))
 }
 
-/// What differs, in words. Values are content: only names are told.
+/// Describes the differences. Only names are shown, because values are content.
 pub(super) fn changes(there: &[Attribute], item: &Item, rights: Rights) -> Vec<String> {
     let mut changes = Vec::new();
     for wanted in item.xattrs.iter().filter(|wanted| is_own(&wanted.name, rights)) {
@@ -65,7 +66,7 @@ pub(super) fn changes(there: &[Attribute], item: &Item, rights: Rights) -> Vec<S
     changes
 }
 
-/// Attributes that are there and that the item does not have.
+/// Returns the existing attributes that the item does not have.
 fn others<'t>(
     there: &'t [Attribute],
     item: &Item,
@@ -75,7 +76,8 @@ fn others<'t>(
     own.filter(|found| item.xattrs.iter().all(|wanted| wanted.name[..] != found.name))
 }
 
-/// Takes away attributes that the item does not have. Those of a directory above may have given them.
+/// Removes attributes that the item does not have. They may have been inherited from a parent
+/// directory.
 pub(super) fn remove_others(fd: impl AsFd, item: &Item, rights: Rights) -> rustix::io::Result<()> {
     let Ok(there) = attributes_of(&fd) else { return Ok(()) };
     for attribute in others(&there, item, rights) {

@@ -1,5 +1,5 @@
-//! What a restore would change, to be read by a person: attributes, and the lines of small text
-//! files. Secret content is never shown, only that it differs.
+//! Describes what a directory restore would change: attributes, and line diffs of small text files.
+//! Secret content is reported as different but never shown.
 
 use std::collections::HashMap;
 use std::io::Read;
@@ -20,15 +20,15 @@ use crate::opened::OpenedPoint;
 use crate::point_store::coalesce;
 use crate::restore::{Action, Difference, RestoreError};
 
-/// Larger files are not shown line by line.
+/// Maximum size of a file that is shown as a line diff.
 const TEXT_BYTES_MAX: u64 = 256 << 10;
-/// Two texts that have little in common take long to compare well; then they are compared less
-/// well.
+/// Time limit for one diff. Very dissimilar texts are slow to diff, so the result is approximated
+/// after this time.
 const COMPARING_MAX: Duration = Duration::from_secs(2);
-/// All texts together.
+/// Maximum total size of all files shown as line diffs.
 const TEXTS_BYTES_MAX: u64 = 32 << 20;
 
-/// Describes everything in the plan that differs, in order of paths.
+/// Describes every planned item that differs, in path order.
 pub(super) async fn diff(
     point: &OpenedPoint,
     plan: &TreePlan,
@@ -88,10 +88,11 @@ pub(super) async fn diff(
     Ok(described.await??)
 }
 
-/// Which items' new content is fetched to be shown: places in the manifest.
+/// Returns the manifest indexes of the items whose content is fetched for a line diff.
 fn show_as_text(differing: &[PlannedItem], items: &[Item]) -> Vec<usize> {
     let mut total = 0;
-    // Beside a snapshot there is nothing but keys, which a safety file has outside of its key bundle.
+    // Skip snapshot sources. Their other files are all keys, which a safety file stores outside its
+    // key bundle.
     let roots =
         items.iter().filter(|item| item.kind == ItemKind::Record && item.key.path.is_empty());
     let of_snapshots: Vec<&String> = roots.map(|root| &root.key.source).collect();
@@ -171,7 +172,7 @@ fn describe(
     })
 }
 
-/// What is there, if it is small enough to be shown.
+/// Reads the existing file, if it is small enough to show.
 fn read_small(root: &Root, path: &[u8]) -> std::io::Result<Option<Zeroizing<Vec<u8>>>> {
     let file = root.file(path)?;
     let mut bytes = Zeroizing::new(Vec::new());
@@ -179,12 +180,12 @@ fn read_small(root: &Root, path: &[u8]) -> std::io::Result<Option<Zeroizing<Vec<
     Ok((bytes.len() as u64 <= TEXT_BYTES_MAX).then_some(bytes))
 }
 
-/// A unified diff, if both are text.
+/// Returns a unified diff if both inputs are text.
 fn unified(path: &str, old: &[u8], new: &[u8]) -> Option<String> {
     let text = |bytes| std::str::from_utf8(bytes).ok().filter(|text| !text.contains('\0'));
     let (old, new) = (text(old)?, text(new)?);
     let diff = TextDiff::configure().timeout(COMPARING_MAX).diff_lines(old, new);
-    // A name with a line end in it would be lines of the diff.
+    // A newline in the path would inject lines into the diff.
     let path = crate::shown::plain(path);
     Some(diff.unified_diff().header(&format!("a/{path}"), &format!("b/{path}")).to_string())
 }

@@ -1,4 +1,4 @@
-//! Why a directory cannot be restored into.
+//! Errors of the directory restore target.
 
 use std::path::PathBuf;
 
@@ -8,55 +8,48 @@ use crate::home::io_code;
 use crate::restore::RestoreError;
 use crate::shown;
 
-/// What goes wrong in a directory.
+/// An error while restoring into a directory.
 #[derive(Debug, thiserror::Error)]
 pub enum DirectoryError {
-    /// The point holds a path that could lead outside of the target.
     #[error(
         "refusing to restore: item {index} of the backup has a path that could escape the target \
          directory"
     )]
     UnsafeItem {
-        /// Its place in the list.
+        /// The item's index in the manifest.
         index: usize,
     },
-    /// A newer program made it.
+    /// The item was written by a newer version.
     #[error("item {index} of the backup has an unsupported type: upgrade strongroom")]
     UnknownKind {
-        /// Its place in the list.
+        /// The item's index in the manifest.
         index: usize,
     },
-    /// The target cannot be looked at.
     #[error("cannot read {}: {source}", shown::path(path))]
     Observe {
-        /// The place.
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// The target cannot be written.
     #[error(
         "cannot {what} {}: {source}; fix the problem and run the restore again",
         shown::path(path)
     )]
     Write {
-        /// What was tried.
+        /// The operation that failed.
         what: &'static str,
-        /// The place.
         path: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// Somebody wrote to the target meanwhile.
+    /// Another process modified the target after planning.
     #[error(
         "{} changed after the restore was planned and was not overwritten: run the restore again",
         shown::path(path)
     )]
     TargetChanged {
-        /// The place.
         path: PathBuf,
     },
-    /// Somebody wrote to the target meanwhile, and what was found could not be put back.
+    /// Another process modified the target after planning, and the displaced entry could not be
+    /// moved back.
     #[error(
         "{} changed after the restore was planned and could not be moved back from {}: {source}; \
          move it back manually, then run the restore again",
@@ -64,17 +57,14 @@ pub enum DirectoryError {
         shown::path(now)
     )]
     Displaced {
-        /// Where it was.
+        /// The entry's original path.
         path: PathBuf,
-        /// Where it is.
+        /// The entry's current path.
         now: PathBuf,
-        /// What the system said.
         source: std::io::Error,
     },
-    /// Another restore works on the target.
     #[error("another restore into {} is in progress", shown::path(path))]
     Busy {
-        /// The target.
         path: PathBuf,
     },
 }

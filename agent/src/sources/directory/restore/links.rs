@@ -1,4 +1,5 @@
-//! Links that lead to what was not chosen: whoever restores a key by its name may get a link alone. Pure.
+//! Resolves symbolic links within a backup, and finds links that would be restored without their
+//! targets. This happens, for example, when a key is selected by the name of a link to it.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -7,19 +8,19 @@ use bundle::{Item, ItemKind, Manifest};
 use super::plan::TreePlan;
 use crate::beneath::split;
 
-/// Links on the way of one: more are a ring.
+/// Maximum number of links to follow. A longer chain is treated as a loop.
 const LINKS_MAX: usize = 40;
 
-/// A link that is restored without what it leads to.
+/// A link that is restored without its target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct LeftLink {
-    /// Where it is beneath the target.
+    /// The link's path, relative to the restore target.
     pub(crate) path: Vec<u8>,
-    /// What is missing on its way, beneath the target.
+    /// The missing paths that it resolves through, relative to the restore target.
     pub(crate) needs: Vec<Vec<u8>>,
 }
 
-/// The links of a plan that lead to items of the point which the plan does not have.
+/// Returns the planned links that point to backup items missing from the plan.
 pub(super) fn left_links(manifest: &Manifest, plan: &TreePlan) -> Vec<LeftLink> {
     if plan.items.len() == manifest.items.len() {
         return Vec::new();
@@ -34,10 +35,10 @@ pub(super) fn left_links(manifest: &Manifest, plan: &TreePlan) -> Vec<LeftLink> 
         let passed = passed(split(&link.key.path).0, &link.link_target, |path| {
             places.get(&(&link.key.source, path)).map(|place| (*place, &manifest.items[*place]))
         })?;
-        // With several sources it is in a directory of its source's.
+        // With several sources, the path is prefixed with the source's directory.
         let above = planned.path.strip_suffix(&link.key.path[..]).unwrap_or_default();
         let last = passed.last().copied();
-        // A directory on the way comes with what is in it.
+        // Intermediate directories are restored together with their contents.
         let is_needed = |place: &usize| {
             Some(*place) == last || manifest.items[*place].kind != ItemKind::Directory
         };
@@ -49,8 +50,8 @@ pub(super) fn left_links(manifest: &Manifest, plan: &TreePlan) -> Vec<LeftLink> 
     left.collect()
 }
 
-/// What a path with links in it leads to, where the point has that: nothing in a point has such a path. With
-/// several sources it may begin with the name of one.
+/// Resolves a path that contains symbolic links to a backup item. Item paths themselves never pass
+/// through links. The path may start with a source name.
 pub(crate) fn led_to<'m>(path: &str, items: &'m [Item]) -> Option<&'m Item> {
     let path = path.trim_matches('/');
     let sources: BTreeSet<&str> = items.iter().map(|item| &*item.key.source).collect();
@@ -64,8 +65,8 @@ pub(crate) fn led_to<'m>(path: &str, items: &'m [Item]) -> Option<&'m Item> {
     })
 }
 
-/// The places of what a way leads to from a directory, links on it included; `None` where the point does not have
-/// it.
+/// Resolves `way` from the directory `from`, and returns the manifest indexes of all items visited,
+/// including links. Returns `None` if the backup does not contain the target.
 fn passed<'m>(
     from: &[u8],
     way: &'m [u8],

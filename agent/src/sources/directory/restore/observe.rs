@@ -1,5 +1,5 @@
-//! Looking at the target: what is there, and does it equal the point's item? Reads, never
-//! writes, and never follows a link. Used for the plan before and the comparison after.
+//! Compares the files at the target with backup items, for both planning and post-restore
+//! verification. It never writes and never follows symbolic links.
 
 use std::collections::HashMap;
 use std::os::fd::{AsFd, OwnedFd};
@@ -16,10 +16,10 @@ use crate::beneath::{Root, file_in, split};
 use crate::sources::directory::{Stat, Timestamp};
 use crate::sources::directory::{attributes_of, stat};
 
-/// Which attributes this process may set, and so which it compares.
+/// The privileges of this process, which determine the attributes that it sets and compares.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Rights {
-    /// May give files to other users.
+    /// Whether the process may change file ownership.
     pub(crate) owners: bool,
 }
 
@@ -29,7 +29,7 @@ impl Rights {
     }
 }
 
-/// Why a place could not be looked at.
+/// An error inspecting a path.
 #[derive(Debug)]
 pub(crate) struct ObserveError {
     pub(crate) source: std::io::Error,
@@ -47,23 +47,24 @@ impl From<std::io::Error> for ObserveError {
     }
 }
 
-/// A target tree that is being looked at, item by item in order of paths.
+/// Compares a target tree with backup items, one at a time in path order.
 pub(crate) struct Observer<'k> {
     root: Option<Root>,
     keyring: &'k Keyring,
     rights: Rights,
-    /// The directory last looked into, or what all in it is; neighbours follow each other.
+    /// The most recently opened directory, or the result that applies to all of its entries. It is
+    /// cached because siblings are visited consecutively.
     near: Option<(Vec<u8>, Result<OwnedFd, Observed>)>,
-    /// Inode of the first name of each hard-linked file.
+    /// Device and inode of the first name of each hard-linked file.
     linked: HashMap<(String, u64), (u64, u64)>,
-    /// What could not be set and so is not compared.
+    /// Attributes that could not be set and are therefore not compared.
     excuses: Excuses,
-    /// What was compared while it could be read.
+    /// Files that were verified while they were still readable.
     read_back: ReadBack,
 }
 
 impl<'k> Observer<'k> {
-    /// A target that does not exist is empty.
+    /// Opens the target. A missing target is treated as empty.
     pub(crate) fn new(
         target: &Path,
         keyring: &'k Keyring,
@@ -85,17 +86,17 @@ impl<'k> Observer<'k> {
         })
     }
 
-    /// Compares without what could not be set.
+    /// Excludes attributes that could not be set from the comparison.
     pub(crate) fn excusing(self, excuses: Excuses) -> Self {
         Self { excuses, ..self }
     }
 
-    /// Believes what was read back, of files that it may not read itself.
+    /// Trusts the earlier verification of files that this process cannot read.
     pub(crate) fn believing(self, read_back: ReadBack) -> Self {
         Self { read_back, ..self }
     }
 
-    /// What is at `path`, compared with `item`.
+    /// Compares the entry at `path` with `item`.
     pub(crate) fn observe(&mut self, path: &[u8], item: &Item) -> Result<Observed, ObserveError> {
         let Some(root) = &self.root else { return Ok(Observed::Absent) };
         if path.is_empty() {
@@ -114,9 +115,9 @@ impl<'k> Observer<'k> {
         if self.near.as_ref().is_none_or(|(near, _)| near != parent) {
             let fd = match root.passage(parent) {
                 Ok(fd) => Ok(fd),
-                // Not there, or a link or file on the way.
+                // The parent is missing, or one of its components is a link or a file.
                 Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP) => Err(Observed::Absent),
-                // Its mode, or that of one above it, lets nobody through.
+                // The parent or one of its ancestors denies search permission.
                 Err(Errno::ACCESS) => Err(Observed::Unreadable),
                 Err(error) => return Err(error.into()),
             };
@@ -155,7 +156,7 @@ impl<'k> Observer<'k> {
         }
     }
 
-    /// What of its attributes is different, in words, from what is there to what the item has.
+    /// Describes the attribute changes from the existing entry to the item.
     pub(crate) fn changes(
         &mut self,
         path: &[u8],
@@ -183,8 +184,8 @@ impl<'k> Observer<'k> {
         let linked = excuse.link || self.links_equal(item, found);
         let file = match file_in(directory, name) {
             Ok(file) => Some(file),
-            // Its mode keeps this user from reading it again. What was read through the descriptor
-            // that wrote it holds as long as nothing of it has moved since.
+            // The mode denies read access. The verification through the writing descriptor remains
+            // valid if the metadata is unchanged.
             Err(Errno::ACCESS) => match self.read_back.get(&(found.device, found.inode)) {
                 Some(kept) if kept.is(found) => None,
                 Some(_) | None => return Ok(Observed::Unreadable),
@@ -202,7 +203,7 @@ impl<'k> Observer<'k> {
         Ok(if linked && attributes { times(item, found, excuse) } else { Observed::Attributes })
     }
 
-    /// Whether a hard-linked file's names lead to one inode.
+    /// Returns whether all names of a hard-linked file refer to the same inode.
     fn links_equal(&mut self, item: &Item, found: &Stat) -> bool {
         let Some(group) = item.hard_link else { return true };
         let inode = (found.device, found.inode);
@@ -235,11 +236,11 @@ impl<'k> Observer<'k> {
         if item.kind != ItemKind::Directory {
             return Ok(Observed::Other);
         }
-        // As an interrupted restore leaves it: its owner may write into it until the end.
+        // An interrupted restore leaves directories writable by their owner.
         let mode = found.mode == item.mode || found.mode == item.mode | 0o700;
         let equal = match fd {
             Some(fd) => self.attributes_equal(item, mode, found, fd, excuse)?,
-            // Of one that may not be listed nobody but root reads the extended attributes.
+            // Only root can read the extended attributes of an unreadable directory.
             None => mode && self.owner_equals(item, found, excuse),
         };
         if !equal {
@@ -269,7 +270,8 @@ impl<'k> Observer<'k> {
     }
 }
 
-/// What is there, and which of its attributes differ from the item's, in words.
+/// Returns the existing entry's metadata and descriptions of the attributes that differ from the
+/// item's.
 pub(crate) fn attribute_changes(
     root: &Root,
     path: &[u8],
@@ -310,7 +312,7 @@ pub(crate) fn attribute_changes(
     Ok((found, changes))
 }
 
-/// What a file or link is whose all else is equal.
+/// Compares the modification time of an entry that otherwise matches.
 fn times(item: &Item, found: &Stat, excuse: &Excuse) -> Observed {
     let (there, wanted) = (found.modified, item.modified);
     if (there.seconds, there.nanoseconds) == (wanted.seconds, wanted.nanos)
@@ -324,11 +326,12 @@ fn times(item: &Item, found: &Stat, excuse: &Excuse) -> Observed {
     }
 }
 
-/// Steps of times that file systems keep: of network file systems and archives 100 ns to 1 ms,
-/// seconds of older Unix ones, two seconds of FAT.
+/// Common timestamp resolutions: 100 ns to 1 ms for network file systems and archives, one second
+/// for older Unix file systems, and two seconds for FAT.
 const TIME_STEPS_NANOS: [i128; 5] = [100, 1_000, 1_000_000, 1_000_000_000, 2_000_000_000];
 
-/// Whether a time is the item's, rounded down or up to a step that some file system has.
+/// Returns whether `found` is the item's modification time rounded up or down to a known
+/// resolution.
 pub(crate) fn is_rounded(item: &Item, found: Timestamp) -> bool {
     let nanos = |seconds: i64, nanos: u32| i128::from(seconds) * 1_000_000_000 + i128::from(nanos);
     let wanted = nanos(item.modified.seconds, item.modified.nanos);
@@ -339,7 +342,7 @@ pub(crate) fn is_rounded(item: &Item, found: Timestamp) -> bool {
             .any(|step| found.rem_euclid(*step) == 0 && (found - wanted).abs() < *step)
 }
 
-/// A directory, opened to be listed; `None` where this user may not.
+/// Opens a directory for listing. Returns `None` if permission is denied.
 fn listed(root: &Root, path: &[u8]) -> Result<Option<OwnedFd>, ObserveError> {
     match root.directory(path) {
         Ok(fd) => Ok(Some(fd)),
@@ -358,7 +361,7 @@ fn is_empty(fd: &OwnedFd) -> Result<bool, ObserveError> {
     Ok(true)
 }
 
-/// Whether a file's bytes are the item's, by blob ids. The length is known to be equal.
+/// Compares a file's content with the item by blob ID. The lengths must already be equal.
 pub(crate) fn content_equals(
     file: &std::fs::File,
     item: &Item,
@@ -371,7 +374,7 @@ pub(crate) fn content_equals(
         let mut left = piece.plain_len();
         let end = offset + left;
         while left > 0 {
-            // A blob's id is of all its bytes; a hole can be looked at in steps.
+            // A blob must be hashed whole, but a hole can be checked in chunks.
             let step = match piece {
                 Piece::Blob { .. } => left,
                 Piece::Hole { .. } => left.min(1 << 20),
@@ -442,7 +445,7 @@ mod tests {
         at(1_000_000_000);
         assert_eq!(observe(None), Observed::RoundedTime);
         assert_eq!(observe(Some(1_000_000_000)), Observed::Same);
-        // What was read back was another time: it is not this one that is excused.
+        // Only the exact timestamp that was read back is tolerated.
         assert_eq!(observe(Some(1_000_000_002)), Observed::RoundedTime);
         at(999_999_998);
         assert_eq!(observe(None), Observed::Attributes);

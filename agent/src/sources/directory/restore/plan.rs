@@ -1,5 +1,5 @@
-//! What a restore into a directory will do, item by item, decided before anything is touched (invariant
-//! P1). Pure: from the point's items and what is at the target now, to actions with their reasons.
+//! Plans a directory restore before anything is changed (invariant P1). Maps backup items and the
+//! observed state of the target to actions and reasons, without I/O.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
 
@@ -10,29 +10,27 @@ use crate::beneath::split;
 use crate::patterns::{Patterns, Selection};
 use crate::restore::{Action, Planned, Policy, RestoreError, Totals, path_among};
 
-/// Why something is done with an item.
+/// The reason for an item's planned action.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Reason {
-    /// Nothing is there.
     Absent,
-    /// All is equal.
     Equal,
-    /// The bytes, or a link's target, differ.
+    /// The content or link target differs.
     ContentDiffers,
-    /// Mode, owner, time, links or extended attributes differ.
+    /// The mode, owner, timestamp, hard links or extended attributes differ.
     AttributesDiffer,
-    /// Another kind of thing is there.
+    /// The existing entry has a different file type.
     OtherKind,
-    /// A directory with something in it stands where no directory should be. Never removed.
+    /// A non-empty directory exists at the item's path. It is never removed.
     DirectoryInTheWay,
-    /// What should be its directory is something else, and stays.
+    /// The item's parent is not a directory and will not be replaced.
     ParentInTheWay,
-    /// It may not be read, so it is not known what it is.
+    /// Permission to read the existing entry is denied, so it cannot be compared.
     Unreadable,
 }
 
 impl Reason {
-    /// The word for programs.
+    /// Returns the machine-readable name.
     pub(crate) const fn word(self) -> &'static str {
         match self {
             Self::Absent => "absent",
@@ -46,7 +44,7 @@ impl Reason {
         }
     }
 
-    /// The words for people.
+    /// Returns the human-readable description.
     pub(crate) const fn as_str(self) -> &'static str {
         match self {
             Self::Absent => "does not exist",
@@ -61,55 +59,55 @@ impl Reason {
     }
 }
 
-/// What is at an item's place now.
+/// The state of the existing entry at an item's path.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Observed {
-    /// Nothing.
     Absent,
-    /// The same, as far as the rights of this process allow to compare.
+    /// The entry matches, as far as this process's privileges allow it to compare.
     Same,
-    /// The same kind with other bytes or another link target.
+    /// The file type matches, but the content or link target differs.
     Content,
-    /// The same content with another mode, owner, link or extended attribute.
+    /// The content matches, but the mode, owner, hard link or extended attributes differ.
     Attributes,
-    /// A directory whose times differ, which they do as soon as anything in it is made.
+    /// A directory whose timestamps differ, as they do after any entry is created in it.
     Times,
-    /// The same but for a modification time that is the item's as a coarse file system rounds it.
+    /// The entry matches, except that a coarse file system has rounded its modification time.
     RoundedTime,
-    /// A file that this user may not read, so that nobody knows whether it is the same.
+    /// This user cannot read the entry, so it cannot be compared.
     Unreadable,
-    /// The target itself, empty and this user's, with other attributes: made to be restored into.
+    /// The target root is empty, owned by this user and has different attributes. It was presumably
+    /// created for the restore.
     EmptyTarget,
-    /// Another kind.
+    /// The file type differs.
     Other,
-    /// A directory that is not empty, where none should be.
+    /// A non-empty directory exists where the item is not a directory.
     FullDirectory,
-    /// A fifo, socket or device, of which no safety file can be made.
+    /// A FIFO, socket or device, which cannot be saved in a safety file.
     Special,
 }
 
-/// An item of the point, and what is done with it.
+/// A backup item with its planned action.
 #[derive(Debug, Clone)]
 pub(crate) struct PlannedItem {
-    /// Path beneath the target directory, any bytes.
+    /// Path relative to the target directory, as arbitrary bytes.
     pub(crate) path: Vec<u8>,
     pub(crate) kind: &'static str,
     pub(crate) action: Action,
     pub(crate) reason: Reason,
-    /// Where only attributes differ: which, from what is there to what it was.
+    /// Descriptions of the attribute changes, if only attributes differ.
     pub(crate) changes: Vec<String>,
-    /// Bytes of content.
+    /// Content size in bytes.
     pub(crate) bytes: u64,
-    /// Whether it is only there because something in it is restored.
+    /// Whether the item is included only as an ancestor of a selected item.
     pub(crate) parent_only: bool,
-    /// Whether no policy overwrites what is there.
+    /// Whether the existing entry is protected from every conflict policy.
     pub(crate) is_fixed: bool,
-    /// Place in the manifest's list.
+    /// Index in the manifest.
     pub(crate) index: usize,
 }
 
 impl PlannedItem {
-    /// What everybody else knows of it.
+    /// Returns the target-independent view of this item.
     pub(crate) fn planned(&self) -> Planned<'_> {
         Planned {
             path: &self.path,
@@ -128,12 +126,11 @@ impl PlannedItem {
     }
 }
 
-/// Everything that a restore will do in a directory.
+/// The plan of a directory restore.
 #[derive(Debug)]
 pub(crate) struct TreePlan {
     /// Sorted by path.
     pub(crate) items: Vec<PlannedItem>,
-    /// Sums of it.
     pub(crate) totals: Totals,
 }
 
@@ -144,7 +141,7 @@ impl TreePlan {
     }
 }
 
-/// Whether an item's bytes are written, and not only its attributes.
+/// Returns whether the item's content is written, as opposed to its attributes only.
 pub(crate) fn writes_content(item: &PlannedItem) -> bool {
     match item.action {
         Action::Create => true,
@@ -155,7 +152,7 @@ pub(crate) fn writes_content(item: &PlannedItem) -> bool {
     }
 }
 
-/// An item that was chosen, with its path beneath the target.
+/// A selected item with its path relative to the target.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Chosen {
     pub(crate) index: usize,
@@ -163,8 +160,8 @@ pub(crate) struct Chosen {
     pub(crate) parent_only: bool,
 }
 
-/// Chooses items, of these places where some are given, and the directories above them, and refuses a
-/// list that could write outside of the target.
+/// Selects items and their ancestor directories, limited to the manifest indexes in `places` if
+/// given. Rejects a manifest that could write outside the target.
 pub(crate) fn choose(
     manifest: &Manifest,
     selection: &Selection,
@@ -172,7 +169,7 @@ pub(crate) fn choose(
 ) -> Result<Vec<Chosen>, RestoreError> {
     let several = manifest.proofs.len() > 1;
     let mut kinds: BTreeMap<Vec<u8>, (usize, ItemKind)> = BTreeMap::new();
-    // What a record tells of is in another item.
+    // A record only describes data that is stored in another item.
     let items = manifest.items.iter().enumerate().filter(|(_, item)| item.kind != ItemKind::Record);
     for (index, item) in items {
         let path = path_among(item, several);
@@ -201,11 +198,11 @@ pub(crate) fn choose(
             above = split(above).0;
             let Some((_, kind)) = kinds.get(above) else { continue };
             if *kind != ItemKind::Directory {
-                // A link or file as a directory: nobody lists such a tree.
+                // A link or file is used as a directory, which no real listing produces.
                 return Err(DirectoryError::UnsafeItem { index: *index }.into());
             }
         }
-        // The root is no name that a pattern could match.
+        // The root has no name for a pattern to match.
         let is_taken = match path.is_empty() {
             true => selection.include.is_empty(),
             false => is_chosen(path, *index),
@@ -240,7 +237,7 @@ pub(crate) fn choose(
         .collect())
 }
 
-/// Takes the items of one source out of its directory: who chose it gives the place that it is to have.
+/// Strips the source's directory prefix, so that its items are restored directly into the target.
 pub(crate) fn lift(chosen: &mut [Chosen], source: &str) {
     for chosen in chosen {
         let within = chosen.path.strip_prefix(source.as_bytes());
@@ -249,8 +246,8 @@ pub(crate) fn lift(chosen: &mut [Chosen], source: &str) {
     }
 }
 
-/// The patterns that match nothing in the target, for paths as `backup show` prints them: without the
-/// directory that each of several sources gets.
+/// Returns the patterns that match no target path. They are matched against paths as `backup show`
+/// prints them, without the source's directory prefix.
 fn within_sources(
     manifest: &Manifest,
     selection: &Selection,
@@ -265,7 +262,8 @@ fn within_sources(
     }
 }
 
-/// Whether a path stays beneath its root: no absolute one, no `..`, no empty part, no NUL.
+/// Returns whether a path stays within its root: it is relative and has no `.`, `..`, empty
+/// component or NUL byte.
 fn is_safe(path: &[u8]) -> bool {
     path.is_empty()
         || (!path.contains(&0)
@@ -274,7 +272,7 @@ fn is_safe(path: &[u8]) -> bool {
                 .all(|part| !part.is_empty() && part != b"." && part != b".."))
 }
 
-/// What to do with one item.
+/// Decides the action for one item.
 pub(crate) fn decide(observed: Observed, policy: Policy, parent_only: bool) -> (Action, Reason) {
     let differs = |reason| {
         let action = match policy {
@@ -287,7 +285,7 @@ pub(crate) fn decide(observed: Observed, policy: Policy, parent_only: bool) -> (
     match observed {
         Observed::Absent => (Action::Create, Reason::Absent),
         Observed::Same => (Action::Unchanged, Reason::Equal),
-        // A directory that is only passed through stays as it is.
+        // A directory that is only an ancestor is left unchanged.
         Observed::Times | Observed::Attributes | Observed::EmptyTarget if parent_only => {
             (Action::Unchanged, Reason::Equal)
         }
@@ -296,14 +294,14 @@ pub(crate) fn decide(observed: Observed, policy: Policy, parent_only: bool) -> (
         {
             (Action::Skip, Reason::AttributesDiffer)
         }
-        // Set again, it is exact, or shows that this file system cannot.
+        // Setting the time again either makes it exact or shows that the file system rounds it.
         Observed::RoundedTime => (Action::Adjust, Reason::AttributesDiffer),
         Observed::Unreadable => never(differs(Reason::Unreadable)),
-        // An empty target has nothing of anybody's in it. Left with the mode that `mkdir` gave it,
-        // it could show everybody what the point kept from them.
+        // An empty target holds no user data. If it kept the mode from `mkdir`, it could expose
+        // files that were private in the backup.
         Observed::Times | Observed::EmptyTarget => (Action::Adjust, Reason::AttributesDiffer),
-        // Also of the target itself, with somebody's files in it: who may look into it is changed
-        // only where that was asked for, and kept in the safety file before.
+        // This includes a non-empty target root. Its permissions change only on request, after they
+        // are saved in the safety file.
         Observed::Attributes => differs(Reason::AttributesDiffer),
         Observed::Content => differs(Reason::ContentDiffers),
         Observed::Other => differs(Reason::OtherKind),
@@ -312,12 +310,12 @@ pub(crate) fn decide(observed: Observed, policy: Policy, parent_only: bool) -> (
     }
 }
 
-/// Whether it stays whatever the policy is.
+/// Returns whether the existing entry is protected from every conflict policy.
 pub(crate) fn is_fixed(observed: Observed) -> bool {
     decide(observed, Policy::Overwrite, false).0 == Action::Conflict
 }
 
-/// What no policy overwrites.
+/// Turns an overwrite into a conflict, for entries that must never be overwritten.
 const fn never((action, reason): (Action, Reason)) -> (Action, Reason) {
     match action {
         Action::Overwrite => (Action::Conflict, reason),
@@ -325,7 +323,7 @@ const fn never((action, reason): (Action, Reason)) -> (Action, Reason) {
     }
 }
 
-/// Items beneath something that stays in the way cannot be made either.
+/// Skips the items below an entry that is in the way and will not be replaced.
 pub(crate) fn block_children(items: &mut [PlannedItem]) {
     let mut blocked: BTreeSet<Vec<u8>> = BTreeSet::new();
     for item in items {

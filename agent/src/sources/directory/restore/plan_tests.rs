@@ -67,7 +67,7 @@ fn plan_chooses_by_pattern_with_the_directories_above() {
     assert_eq!(names(&["*.yaml"], &[]), expected);
     assert_eq!(names(&["a"], &["g.txt"])[1], ("a".to_owned(), false));
     assert!(!names(&["a"], &["g.txt"]).iter().any(|(p, _)| p == "a/g.txt"));
-    // Directories only, whatever is in them.
+    // A trailing slash matches only directories, and excludes their contents too.
     let without = |exclude: &[&str]| -> Vec<String> {
         names(&[], exclude).into_iter().map(|(path, _)| path).collect()
     };
@@ -75,7 +75,7 @@ fn plan_chooses_by_pattern_with_the_directories_above() {
     assert_eq!(without(&["z*/", "*l/", "g*/"]), ["", "a", "a/b", "a/b/f.yaml", "a/g.txt"]);
     let error = choose(&point, &selection(&["nothing"], &[]), None).unwrap_err();
     assert_eq!(error.code(), Code::NothingMatches);
-    // A point that holds only its root is restored whole.
+    // A backup that contains only its root can be restored.
     let empty = manifest(vec![item(b"", Directory)], 1);
     assert_eq!(choose(&empty, &Selection::default(), None).unwrap().len(), 1);
 }
@@ -115,7 +115,7 @@ fn plan_gives_each_of_several_sources_a_directory() {
     assert_eq!(path_among(&item, true), b"directory/x");
     assert_eq!(path_among(&root, true), b"directory");
     assert_eq!(path_among(&root, false), b"");
-    // Who chose one of them says where it is to be.
+    // A single selected source is restored directly into the target.
     let chosen = |path: &[u8]| Chosen { index: 0, path: path.to_vec(), parent_only: false };
     let mut one = [chosen(b"directory"), chosen(b"directory/x"), chosen(b"directory/directory")];
     lift(&mut one, "directory");
@@ -219,7 +219,7 @@ fn plan_does_not_write_beneath_what_stays_in_the_way() {
 #[test]
 fn links_without_what_they_lead_to_are_found() {
     use ItemKind::{Directory, File, Symlink};
-    // As a mounted Secret has them, a link to a directory beside it, and one that leads away.
+    // The layout of a mounted Secret, plus links to a sibling and to paths outside the tree.
     let tree = [
         ("", Directory, ""),
         ("..1", Directory, ""),

@@ -1,5 +1,5 @@
-//! What a restore tells of a directory beside what all targets do: what this file system or user could not
-//! take. It was not compared either.
+//! Directory-specific parts of the restore report: the attributes that the file system or user
+//! could not apply, which are also excluded from the comparison.
 
 use proto_types::count;
 use serde_json::json;
@@ -8,7 +8,7 @@ use super::tree::Excuses;
 use crate::restore::{ItemReport, Outcome, Report};
 use crate::shown::plain;
 
-/// An item that is not as the point says.
+/// Returns the report for an item that does not match the backup.
 pub(super) fn unequal(path: &[u8], what: &str) -> ItemReport {
     ItemReport {
         path: String::from_utf8_lossy(path).into_owned(),
@@ -18,7 +18,8 @@ pub(super) fn unequal(path: &[u8], what: &str) -> ItemReport {
     }
 }
 
-/// The report, before anything is compared. `owners`: whether they were set: only root may.
+/// Creates the report before the comparison. `owners` is whether ownership was restored, which
+/// requires root.
 pub(super) fn begin(excuses: &Excuses, owners: bool) -> Report {
     let (mut not_set, mut notes) = (Vec::new(), Vec::new());
     let (mut times_rounded, mut attributes_not_set) = (0, 0);

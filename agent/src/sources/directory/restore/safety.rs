@@ -1,4 +1,4 @@
-//! What a restore is about to overwrite in a directory, kept first (invariant P1).
+//! Saves the files that a directory restore is about to overwrite in a safety file (invariant P1).
 
 use std::collections::HashMap;
 use std::path::{Path, PathBuf};
@@ -16,16 +16,16 @@ use crate::restore::{Action, RestoreError, SafetyFile};
 use crate::sources::directory::DirectoryConfig;
 use crate::sources::{DirectorySource, Entry, Place, Trouble};
 
-/// A safety file that was made.
+/// A completed safety file.
 pub(super) struct Safety {
-    /// Where it is.
     pub(super) path: PathBuf,
-    /// What is in it, as it was when it was read; nothing else may be overwritten. Directories
-    /// are not in it: theirs are only the attributes, and filling them changes them.
+    /// The metadata of each saved file when it was read. No other file may be overwritten.
+    /// Directories are omitted, because only their attributes are saved and restoring into them
+    /// changes those.
     pub(super) kept: HashMap<Vec<u8>, Kept>,
 }
 
-/// Makes one in `directory`, or beside the target.
+/// Creates a safety file in `directory`, or next to the target by default.
 pub(super) async fn make(
     point: &OpenedPoint,
     plan: &TreePlan,
@@ -33,7 +33,8 @@ pub(super) async fn make(
     directory: Option<&Path>,
     progress: &Arc<dyn Progress>,
 ) -> Result<Safety, RestoreError> {
-    // `.` is beneath what it stands for; the target exists, where anything is overwritten.
+    // Canonicalize to find the real parent of a path such as `.`. The target exists if anything is
+    // overwritten.
     let whole = std::fs::canonicalize(to).unwrap_or_else(|_| to.to_owned());
     let beside = whole.parent().filter(|parent| !parent.as_os_str().is_empty());
     let directory = directory.or(beside).unwrap_or(Path::new("."));
@@ -43,7 +44,8 @@ pub(super) async fn make(
     point.env().blocking("create a safety file", move || keep(file, &to, &overwritten)).await?
 }
 
-/// What will be overwritten, and whether the point holds it as a secret.
+/// Returns the items to overwrite, each with a storage class that reflects whether the backup
+/// treats it as a secret.
 fn overwritten(point: &OpenedPoint, plan: &TreePlan) -> Vec<(PlannedItem, Place)> {
     let items = &point.manifest().items;
     let place = |planned: &PlannedItem| {
@@ -81,14 +83,14 @@ fn keep(
     };
     let entries = overwritten.iter().map(entry).collect::<Result<Vec<_>, _>>()?;
     let output = file.seal(source.clone(), entries)?;
-    // What cannot be kept may not be overwritten.
+    // A file that cannot be saved must not be overwritten.
     let lost = output.troubles.iter().flatten().find(|(t, _)| *t != Trouble::CHANGED_WHILE_READ);
     if let Some((_, path)) = lost {
         let why = std::io::Error::other("cannot create a safety copy of an unreadable file");
         return Err(unreadable(to, path, why).into());
     }
     let items = || output.harvests.iter().flat_map(|harvest| &harvest.items);
-    // What vanished while it was read may be back by the time it is overwritten.
+    // A file that vanished during the read may reappear before it is overwritten.
     let has = |path: &[u8]| items().any(|item| item.key.path == path);
     if items().count() != overwritten.len() {
         let gone = overwritten.iter().find(|(planned, _)| !has(&planned.path));

@@ -1,7 +1,9 @@
-//! Writing beneath the target directory. Every step opens the directory above without following
-//! a link, then works on one name in it: nothing planted in the target can lead a write outside.
-//! Files are written under a temporary name and renamed, so that a name never stands for half a
-//! file. Those names are of this run alone: what it did not make, it does not remove.
+//! Writes files under the target directory.
+//!
+//! Every operation opens the parent directory without following symbolic links and then acts on one
+//! name in it, so nothing planted in the target can redirect a write outside. Files are written
+//! under a temporary name and renamed, so a partial file never appears under its final name.
+//! Temporary names are unique to a run, and a run removes only its own.
 
 mod closed;
 mod exchange;
@@ -28,62 +30,61 @@ use super::{DirectoryError, attributes};
 use crate::beneath::{Root, split};
 use crate::sources::directory::{Stat, Timestamp};
 
-/// The full path of something beneath the target, for messages.
+/// Returns the full path of an entry in the target, for messages.
 pub(crate) fn place(to: &Path, path: &[u8]) -> PathBuf {
     if path.is_empty() { to.to_owned() } else { to.join(OsStr::from_bytes(path)) }
 }
 
-/// The directory that is restored into.
+/// The open, locked target directory of a restore.
 pub(crate) struct Tree {
     to: PathBuf,
     root: Root,
     rights: Rights,
-    /// Names of this run begin with it.
+    /// Prefix of this run's temporary names.
     run: String,
-    /// Temporary names that were made and not renamed yet, with their directories.
+    /// Directories and names of the temporary files that have not been renamed yet.
     begun: Mutex<BTreeSet<(Vec<u8>, Vec<u8>)>>,
-    /// What this file system or user could not take.
+    /// Attributes that the file system or user could not apply.
     excuses: Mutex<Excuses>,
     read_back: Mutex<ReadBack>,
-    /// Files with several names of which only attributes were set: device and inode.
+    /// Device and inode of the hard-linked files that only had their attributes set.
     adjusted: Mutex<BTreeSet<(u64, u64)>>,
-    /// Directories that get their modes after the comparison, the deepest first.
+    /// Directories whose final modes are set after the comparison, deepest first.
     open: Mutex<Vec<(Vec<u8>, u32)>>,
-    /// What is to be overwritten, as it is in the safety file.
+    /// Fingerprints of the files to overwrite, as saved in the safety file.
     kept: HashMap<Vec<u8>, Kept>,
 }
 
-/// What could not be set, by path: the comparison afterwards excuses exactly that.
+/// Unapplied attributes by path. The post-restore comparison ignores exactly these.
 pub(crate) type Excuses = BTreeMap<Vec<u8>, Excuse>;
 
-/// What could not be set of one item.
+/// The attributes of one item that could not be applied.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(crate) struct Excuse {
-    /// The owner.
+    /// The owner could not be set.
     pub(crate) owner: bool,
-    /// That it is the same file as another name.
+    /// The hard link could not be created.
     pub(crate) link: bool,
-    /// Extended attributes, by name.
+    /// Names of the extended attributes that could not be set.
     pub(crate) attributes: BTreeSet<Vec<u8>>,
-    /// The mode of a directory, which is set last.
+    /// The directory's final mode is not set yet.
     pub(crate) is_open: bool,
-    /// The modification time that this file system made of the one that was set: read back, and
-    /// the same but rounded.
+    /// The rounded modification time that was read back after the exact one was set.
     pub(crate) modified: Option<Timestamp>,
 }
 
-/// Files that nobody but root can read once they have their mode, by device and inode: read back
-/// and found equal through the descriptor that wrote them, before they got it.
+/// Files that only root can read once their mode is set, keyed by device and inode. They were
+/// verified through the writing descriptor before the mode was set.
 pub(crate) type ReadBack = BTreeMap<(u64, u64), Kept>;
 
-/// What of a file tells that it is still the one that is in the safety file.
+/// Metadata that shows whether a file is unchanged since it was saved or verified.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Kept {
     device: u64,
     inode: u64,
     size: u64,
     modified: Timestamp,
-    /// Not of files with several names: taking one away moves the change time of all.
+    /// `None` for hard-linked files, because removing any one link updates the `ctime`.
     changed: Option<Timestamp>,
 }
 
@@ -98,7 +99,7 @@ impl Kept {
         self.is_but_moved(stat) && self.changed.is_none_or(|changed| changed == stat.changed)
     }
 
-    /// The same of a file that was renamed since, which moves its change time.
+    /// Compares the metadata except `ctime`, which a rename updates.
     fn is_but_moved(&self, stat: &Stat) -> bool {
         (self.device, self.inode, self.size, self.modified)
             == (stat.device, stat.inode, stat.size, stat.modified)
@@ -106,8 +107,8 @@ impl Kept {
 }
 
 impl Tree {
-    /// Opens the target, making it and the directories above it where they are missing.
-    /// Locks it, so that two restores do not work on it at the same time.
+    /// Opens the target, creating it and its ancestors if necessary, and locks it against
+    /// concurrent restores.
     pub(crate) fn open(
         to: &Path,
         rights: Rights,
@@ -116,7 +117,8 @@ impl Tree {
         let write = |what, source| DirectoryError::Write { what, path: to.to_owned(), source };
         std::fs::create_dir_all(to).map_err(|error| write("create the directory", error))?;
         let root = Root::open(to).map_err(|error| write("open", error.into()))?;
-        // Other errors are of file systems without locks: a restore does not wait for one.
+        // Other errors mean that the file system does not support locks. The restore then continues
+        // without one.
         let locked = rustix::fs::flock(root.fd(), FlockOperation::NonBlockingLockExclusive);
         if locked == Err(Errno::WOULDBLOCK) {
             return Err(DirectoryError::Busy { path: to.to_owned() });
@@ -136,22 +138,22 @@ impl Tree {
         })
     }
 
-    /// Tells what the safety file holds, so that nothing else is overwritten.
+    /// Records the files in the safety file. No other files will be overwritten.
     pub(crate) fn keep(&mut self, kept: HashMap<Vec<u8>, Kept>) {
         self.kept = kept;
     }
 
-    /// What could not be set.
+    /// Returns the attributes that could not be applied.
     pub(crate) fn excuses(&self) -> Excuses {
         self.excuses.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// What could not be set of one item.
+    /// Returns the unapplied attributes of one item.
     fn excuse_of(&self, path: &[u8]) -> Option<Excuse> {
         self.excuses.lock().unwrap_or_else(PoisonError::into_inner).get(path).cloned()
     }
 
-    /// What was compared while it could be read.
+    /// Returns the files that were verified while they were still readable.
     pub(crate) fn read_back(&self) -> ReadBack {
         self.read_back.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
@@ -161,8 +163,8 @@ impl Tree {
         note(excuses.entry(path.to_vec()).or_default());
     }
 
-    /// Refuses to touch what is not any more what the safety file holds. What is gone by now
-    /// cannot be lost.
+    /// Fails if the entry no longer matches the safety file. A missing entry passes, because
+    /// nothing can be lost.
     fn check_kept(&self, parent: &OwnedFd, name: &[u8], path: &[u8]) -> Result<(), DirectoryError> {
         match rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
             Ok(raw) if self.is_kept(path, &raw, Kept::is) => Ok(()),
@@ -172,8 +174,9 @@ impl Tree {
         }
     }
 
-    /// Whether what stands at a path is in the safety file. Of directories only the attributes
-    /// are, and filling them changes those; one that is replaced is removed only if it is empty.
+    /// Returns whether the entry at a path is saved in the safety file. Directories always pass:
+    /// only their attributes are saved, filling them changes those, and a replaced directory is
+    /// removed only if it is empty.
     fn is_kept(
         &self,
         path: &[u8],
@@ -183,7 +186,7 @@ impl Tree {
         let found = crate::sources::directory::stat(raw);
         let adjusted = self.adjusted.lock().unwrap_or_else(PoisonError::into_inner);
         match self.kept.get(path) {
-            // Under another of its names this run has set its time.
+            // This run has already set the file's time through another hard link.
             Some(kept) if adjusted.contains(&(found.device, found.inode)) => {
                 same(&Kept { modified: found.modified, ..*kept }, &found)
             }
@@ -196,10 +199,11 @@ impl Tree {
         DirectoryError::TargetChanged { path: place(&self.to, path) }
     }
 
-    /// Makes a directory with all its attributes, but that the owner may write into it until the
-    /// end: an interrupted restore that is started again finds nothing strange. One that is
-    /// there stays; anything else of that name has to go, which the plan has approved. Without
-    /// an item it is one that the point does not list.
+    /// Creates a directory with its attributes, but leaves it writable by its owner until the end.
+    /// A restarted restore recognizes that state.
+    ///
+    /// An existing directory is kept. With `replace`, any other entry of that name is removed.
+    /// `item` is `None` for a directory that the backup does not list.
     pub(crate) fn make_directory(
         &self,
         path: &[u8],
@@ -208,7 +212,7 @@ impl Tree {
     ) -> Result<(), DirectoryError> {
         let failed = self.failed("create the directory", path);
         if path.is_empty() {
-            // It was made when it was opened.
+            // The root was created when the target was opened.
             return match item {
                 Some(item) => self.begin_directory(self.root.fd(), path, item),
                 None => Ok(()),
@@ -224,7 +228,7 @@ impl Tree {
             Err(Errno::EXIST) => false,
             Err(error) => return Err(failed(error)),
         };
-        // Of what was there already it must be known that it is a directory, not a link to one.
+        // Verify that an existing entry is a directory and not a link to one.
         let fd = self.root.directory(path).map_err(&failed)?;
         match item.filter(|_| made) {
             Some(item) => self.begin_directory(&fd, path, item),
@@ -232,7 +236,7 @@ impl Tree {
         }
     }
 
-    /// Gives a new directory what it is to have, but that its owner may write into it.
+    /// Sets a new directory's attributes, but keeps it writable by its owner.
     fn begin_directory(
         &self,
         fd: &OwnedFd,
@@ -244,12 +248,13 @@ impl Tree {
             .map_err(self.failed("set the attributes of", path))
     }
 
-    /// Begins a file under its temporary name.
+    /// Creates a file under its temporary name.
     pub(crate) fn begin_file(&self, path: &[u8], size: u64) -> Result<File, DirectoryError> {
         let failed = self.failed("write", path);
         let (parent, _) = self.parent(path)?;
         let temporary = self.temporary_name(path);
-        // Read as well: a file whose mode forbids that is compared before it gets it.
+        // Also open for reading, because a file with an unreadable mode is verified before the mode
+        // is set.
         let flags =
             OFlags::RDWR | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mode = Mode::RUSR | Mode::WUSR;
@@ -257,13 +262,13 @@ impl Tree {
         self.begin(path, &temporary);
         let file = File::from(file);
         if size > 0 {
-            // Holes stay holes: they are never written.
+            // Holes are never written, so the file stays sparse.
             rustix::fs::ftruncate(&file, size).map_err(failed)?;
         }
         Ok(file)
     }
 
-    /// Opens a file that was begun, for its next piece.
+    /// Reopens a temporary file to write its next piece.
     pub(crate) fn reopen_file(&self, path: &[u8]) -> Result<File, DirectoryError> {
         let (parent, _) = self.parent(path)?;
         let flags = OFlags::RDWR | OFlags::NOFOLLOW | OFlags::CLOEXEC;
@@ -272,7 +277,7 @@ impl Tree {
             .map_err(self.failed("write", path))
     }
 
-    /// Writes bytes at their place.
+    /// Writes bytes at an offset.
     pub(crate) fn write(
         &self,
         file: &File,
@@ -287,7 +292,7 @@ impl Tree {
         })
     }
 
-    /// Gives a finished file its attributes and its name.
+    /// Sets a completed file's attributes and renames it into place.
     pub(crate) fn finish_file(
         &self,
         file: &File,
@@ -298,12 +303,12 @@ impl Tree {
     ) -> Result<(), DirectoryError> {
         let equal = self.set_file_attributes(file, path, item, keyring)?;
         self.rename(path, &self.temporary_name(path), replace)?;
-        // After the rename, which moves the change time.
+        // Record the fingerprint after the rename, which updates the `ctime`.
         if equal { self.remember(file, path, item) } else { Ok(()) }
     }
 
-    /// Sets all attributes of a file. Where its mode keeps its owner from reading it, tells
-    /// whether it is equal to the item as long as it can be read.
+    /// Sets all attributes of a file. If its mode denies the owner read access, the file is
+    /// verified first. Returns whether it was verified and matched the item.
     fn set_file_attributes(
         &self,
         file: &File,
@@ -329,7 +334,7 @@ impl Tree {
         let found = crate::sources::directory::stat(&raw);
         let mut kept = Kept::of(&found);
         if item.hard_link.is_some() {
-            // Its further names, made later, move the change time.
+            // Creating the other hard links later will update the `ctime`.
             kept.changed = None;
         }
         let mut read_back = self.read_back.lock().unwrap_or_else(PoisonError::into_inner);
@@ -337,7 +342,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Makes another name of a file that was restored.
+    /// Creates a hard link to a restored file.
     pub(crate) fn hard_link(
         &self,
         leader: &[u8],
@@ -353,12 +358,12 @@ impl Tree {
         match rustix::fs::linkat(&from, from_name, &parent, &temporary[..], AtFlags::empty()) {
             Ok(()) => {
                 self.begin(path, &temporary);
-                // What could not be set of the file is not set under this name either.
+                // The link shares the file's unapplied attributes.
                 if let Some(excuse) = self.excuse_of(leader) {
                     self.excuse(path, |own| *own = excuse);
                 }
             }
-            // A file system without further names, or one that has enough of them: a copy.
+            // Fall back to a copy if hard links are unsupported or the link limit is reached.
             Err(Errno::PERM | Errno::MLINK | Errno::NOTSUP) => {
                 self.excuse(path, |excuse| excuse.link = true);
                 let mut from = self.root.file(leader).map_err(&failed)?;
@@ -373,14 +378,15 @@ impl Tree {
             Err(error) => return Err(failed(error)),
         }
         self.rename(path, &temporary, replace)?;
-        // Renaming one name of a file over another of the same file does nothing.
+        // Renaming a hard link over another link to the same file does nothing, so the temporary
+        // name may remain.
         match rustix::fs::unlinkat(&parent, &temporary[..], AtFlags::empty()) {
             Ok(()) | Err(Errno::NOENT) => Ok(()),
             Err(error) => Err(self.failed("link", path)(error)),
         }
     }
 
-    /// Makes a symbolic link. Its target is written, never followed.
+    /// Creates a symbolic link. Its target is never followed.
     pub(crate) fn symlink(
         &self,
         path: &[u8],
@@ -396,7 +402,7 @@ impl Tree {
         self.rename(path, &temporary, replace)
     }
 
-    /// Sets the attributes of something whose content is right already.
+    /// Sets the attributes of an entry whose content already matches.
     pub(crate) fn adjust(
         &self,
         path: &[u8],
@@ -419,7 +425,8 @@ impl Tree {
             }
             ItemKind::File | ItemKind::Object | ItemKind::Record | ItemKind::Other(_) => {
                 let file = self.root.file(path).map_err(&failed)?;
-                // What is open is what is changed, whatever gets its name meanwhile.
+                // Check the open descriptor, so that the checked file is the one changed even if
+                // its name is reassigned.
                 let raw = rustix::fs::fstat(&file).map_err(failed)?;
                 if !self.is_kept(path, &raw, Kept::is) {
                     return Err(self.changed(path));
@@ -434,8 +441,7 @@ impl Tree {
         }
     }
 
-    /// Sets the modification time of something that is right but for what its file system may have
-    /// made of it.
+    /// Sets the modification time of an entry that matches except for possible timestamp rounding.
     pub(crate) fn set_times(&self, path: &[u8], item: &Item) -> Result<(), DirectoryError> {
         let (parent, name) = self.parent(path)?;
         self.set_times_of(&parent, name, path, item)
@@ -456,14 +462,14 @@ impl Tree {
         Ok(())
     }
 
-    /// Excuses a time that was set, read back, and is rounded: this file system demonstrably does.
+    /// Records a rounded timestamp, because reading it back has shown that this file system rounds.
     fn note_time(&self, path: &[u8], item: &Item, read_back: Timestamp) {
         if is_rounded(item, read_back) {
             self.excuse(path, |excuse| excuse.modified = Some(read_back));
         }
     }
 
-    /// Waits until all that was written is on stable storage.
+    /// Waits until all writes are on stable storage.
     pub(crate) fn sync(&self) -> Result<(), DirectoryError> {
         rustix::fs::syncfs(self.root.fd()).map_err(self.failed("sync", b""))
     }
@@ -474,7 +480,7 @@ impl Tree {
         path: &[u8],
         item: &Item,
     ) -> Result<(), DirectoryError> {
-        // Before the mode: changing the owner takes set-user-id bits away.
+        // Set the owner before the mode, because `chown` clears the setuid bits.
         self.set_owner_and_attributes(&fd, path, item)?;
         self.set_mode_and_times(fd, path, item)
     }
@@ -504,7 +510,7 @@ impl Tree {
             let (uid, gid) = (Uid::from_raw(item.uid), Gid::from_raw(item.gid));
             match rustix::fs::fchown(&fd, Some(uid), Some(gid)) {
                 Ok(()) => {}
-                // Root of a user namespace, or a file system without owners.
+                // This is root in a user namespace, or the file system does not support ownership.
                 Err(Errno::PERM | Errno::INVAL) => self.excuse(path, |excuse| excuse.owner = true),
                 Err(error) => return Err(failed(error)),
             }
@@ -549,25 +555,26 @@ impl Tree {
         self.set_times_of(parent, name, path, item)
     }
 
-    /// The name under which a file is written, in its directory: no other run's, nor a user's.
+    /// Returns the temporary name for a file. It cannot collide with another run's files or a
+    /// user's.
     fn temporary_name(&self, path: &[u8]) -> Vec<u8> {
         let digest = Sha256::digest(path);
         format!("{}-{}.partial", self.run, hex::encode(&digest[..8])).into_bytes()
     }
 
-    /// Notes that a temporary name was made, so that an error does not leave it behind.
+    /// Tracks a temporary name, so that it is removed after an error.
     fn begin(&self, path: &[u8], temporary: &[u8]) {
         let name = (split(path).0.to_vec(), temporary.to_vec());
         self.begun.lock().unwrap_or_else(PoisonError::into_inner).insert(name);
     }
 
-    /// Notes that a temporary name is no more.
+    /// Stops tracking a temporary name.
     fn ended(&self, path: &[u8], temporary: &[u8]) {
         let name = (split(path).0.to_vec(), temporary.to_vec());
         self.begun.lock().unwrap_or_else(PoisonError::into_inner).remove(&name);
     }
 
-    /// The open directory above a path, made where the point does not list it.
+    /// Opens the parent directory of a path, creating it if the backup does not list it.
     fn parent<'p>(&self, path: &'p [u8]) -> Result<(OwnedFd, &'p [u8]), DirectoryError> {
         let (parent, name) = split(path);
         let directory = match self.root.passage(parent) {
@@ -587,21 +594,22 @@ impl Tree {
 }
 
 impl Drop for Tree {
-    /// What was begun and not finished is plaintext that nobody expects there.
+    /// Removes unfinished temporary files, which would leave plaintext in unexpected places.
     fn drop(&mut self) {
         let begun = std::mem::take(self.begun.get_mut().unwrap_or_else(PoisonError::into_inner));
         for (parent, name) in begun {
             if let Ok(parent) = self.root.passage(&parent) {
-                // It is gone, or the file system is: nothing more can be done.
+                // If this fails, the file or the file system is gone and nothing more can be done.
                 let _ = rustix::fs::unlinkat(&parent, &name[..], AtFlags::empty());
             }
         }
-        // A program that is just being started has a copy of the descriptor, and would keep the lock.
+        // Unlock explicitly. A child process being spawned holds a copy of the descriptor and would
+        // keep the lock.
         let _ = rustix::fs::flock(self.root.fd(), FlockOperation::Unlock);
     }
 }
 
-/// The path of another name in the same directory.
+/// Returns the path of `name` in the same directory as `path`.
 fn sibling(path: &[u8], name: &[u8]) -> Vec<u8> {
     match split(path).0 {
         b"" => name.to_vec(),
@@ -611,7 +619,7 @@ fn sibling(path: &[u8], name: &[u8]) -> Vec<u8> {
 
 fn times(item: &Item) -> Timestamps {
     let modified = Timespec { tv_sec: item.modified.seconds, tv_nsec: item.modified.nanos.into() };
-    // The time of last reading was not kept: it is set to the same.
+    // The access time is not backed up, so use the modification time.
     Timestamps { last_access: modified, last_modification: modified }
 }
 

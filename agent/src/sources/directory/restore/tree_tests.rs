@@ -33,8 +33,8 @@ fn invariant_p1_what_changed_since_the_safety_copy_is_left_alone() {
     assert_eq!(std::fs::read_dir(temp.path()).unwrap().count(), 1, "nothing is left behind");
 }
 
-/// A target that holds `file` with "kept", which is in the safety file, and the restored one
-/// under its temporary name.
+/// A target in which `file` contains "kept" and is recorded as saved, with its replacement under a
+/// temporary name.
 struct Scene {
     temp: tempfile::TempDir,
     target: Tree,
@@ -57,7 +57,7 @@ impl Scene {
         self.temp.path().join("file")
     }
 
-    /// The second half of a replacement, after the check was passed.
+    /// Runs the part of a replacement that follows the check.
     fn exchange(&self) -> Result<(), DirectoryError> {
         let (parent, name) = self.target.parent(b"file").unwrap();
         self.target.exchange(&parent, name, &self.target.temporary_name(b"file"), b"file")
@@ -68,7 +68,7 @@ impl Scene {
         self.target.take_away(&parent, name, b"file")
     }
 
-    /// Names in the directory once the restore has ended.
+    /// Ends the restore and returns the names left in the directory.
     fn left(self) -> Vec<String> {
         drop(self.target);
         let entries = std::fs::read_dir(self.temp.path()).unwrap();
@@ -76,7 +76,7 @@ impl Scene {
     }
 }
 
-/// What somebody does between the check and the rename.
+/// A named concurrent change between the check and the rename.
 type Injected = (&'static str, fn(&Path));
 
 fn injected() -> Vec<Injected> {
@@ -84,7 +84,7 @@ fn injected() -> Vec<Injected> {
         ("another length", |file| std::fs::write(file, "written").unwrap()),
         ("the same length", |file| {
             std::fs::write(file, "tpek").unwrap();
-            // As a clock that has gone on sets it.
+            // Simulate the clock having advanced.
             let later = std::time::SystemTime::now() + std::time::Duration::from_secs(1);
             std::fs::File::open(file).unwrap().set_modified(later).unwrap();
         }),
@@ -179,7 +179,8 @@ fn a_time_is_excused_only_if_what_was_set_came_back_rounded() {
         (seconds(1_000_000_001, 0), true),
         (seconds(1_000_000_002, 0), true),
         (seconds(1_000_000_000, 0), true),
-        // Exact needs no excuse; a time that is no step, or too far, is no rounding.
+        // An exact time needs no exception. A time that is off the grid or too far away is not a
+        // rounding.
         (seconds(1_000_000_001, 987_654_321), false),
         (seconds(1_000_000_001, 500_000_001), false),
         (seconds(1_000_000_003, 0), false),
@@ -194,7 +195,7 @@ fn a_time_is_excused_only_if_what_was_set_came_back_rounded() {
         let found = scene.target.excuses().remove(&b"file"[..]);
         assert_eq!(found, expected, "{read_back:?}");
     }
-    // Another name of the file has the same time.
+    // A hard link inherits the rounded time.
     let scene = Scene::new();
     let random = &SystemRandom;
     let (kek, signing) = (bundle::Kek::generate(random), bundle::SigningKey::generate(random));
@@ -205,7 +206,7 @@ fn a_time_is_excused_only_if_what_was_set_came_back_rounded() {
     let excuses = scene.target.excuses();
     assert_eq!(excuses.get(&b"other"[..]), excuses.get(&b"file"[..]));
     assert_eq!(excuses.len(), 2);
-    // What is set on a file system that does not round is read back exact.
+    // A file system that does not round returns the exact time.
     let scene = Scene::new();
     scene.target.set_times(b"file", &item).unwrap();
     assert!(scene.target.excuses().is_empty());

@@ -1,4 +1,4 @@
-//! `[[sources.controllers]]`: Deployments and StatefulSets that are watched over.
+//! Parses `[[sources.controllers]]`, the Deployments and StatefulSets to monitor.
 
 use proto_types::check_cluster_name;
 use serde::Deserialize;
@@ -22,7 +22,8 @@ pub(crate) struct RawController {
     auto_restore: AutoRestore,
 }
 
-/// The `objects` and `defaults` that the config sets. A vendor's own patterns may match nothing.
+/// Returns the `objects` and `defaults` patterns set in the configuration. Vendor presets are
+/// omitted, because they may legitimately match nothing.
 pub(crate) fn explicit_patterns(raw: &[RawController]) -> Vec<(&'static str, Patterns)> {
     let keys = raw.iter().flat_map(|raw| {
         [("controllers.objects", &raw.objects), ("controllers.defaults", &raw.defaults)]

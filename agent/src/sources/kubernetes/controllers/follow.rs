@@ -1,5 +1,5 @@
-//! Following one Deployment or StatefulSet: listed once, then watched. Its pods are looked at when
-//! it changed, never else.
+//! Lists and then watches one Deployment or StatefulSet. Its pods are listed only when the workload
+//! changes.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, PoisonError};
@@ -21,16 +21,17 @@ use crate::waits::{Waits, pauses};
 const PAUSE: Duration = Duration::from_secs(2);
 const PAUSE_MAX: Duration = Duration::from_secs(10);
 
-/// A workload as it was seen last.
+/// The last observed state of a workload.
 #[derive(Debug, Clone, PartialEq, Eq, Default)]
 pub(crate) struct Sight {
-    /// `None`: it is not there.
+    /// `None` if the workload does not exist.
     pub(crate) workload: Option<Workload>,
-    /// Nodes that its pods run on, and how many pods these are.
+    /// The number of nodes that run its pods, and the number of those pods.
     pub(crate) nodes: Option<(usize, usize)>,
 }
 
-/// Where the newest sight is put; `None` before the first, and while the server is out of reach.
+/// Shares the latest observation, which is `None` before the first one and while the API server is
+/// unreachable.
 #[derive(Clone, Default)]
 pub(crate) struct Seen(Arc<Mutex<Option<Sight>>>, Arc<AtomicU64>);
 
@@ -39,7 +40,7 @@ impl Seen {
         self.0.lock().unwrap_or_else(PoisonError::into_inner).clone()
     }
 
-    /// How often the workload was told of.
+    /// Returns the number of updates received for the workload.
     pub(crate) fn changes(&self) -> u64 {
         self.1.load(Ordering::Relaxed)
     }
@@ -57,7 +58,7 @@ impl Seen {
     }
 }
 
-/// Follows a workload until `stop`.
+/// Watches a workload until `stop` is cancelled.
 pub(crate) async fn follow(
     connection: Connection,
     name: ObjectName,
@@ -70,7 +71,7 @@ pub(crate) async fn follow(
         let mut delays = pauses(PAUSE, PAUSE_MAX);
         loop {
             let followed = follow_on(&connection, &name, &seen).await;
-            // It was seen since the last try.
+            // The workload was observed during this attempt, so reset the backoff.
             if seen.get().is_some() {
                 waits.is_over();
                 delays = pauses(PAUSE, PAUSE_MAX);
@@ -78,7 +79,7 @@ pub(crate) async fn follow(
             if let Err(failure) = followed {
                 waits.failed(failure.code(), &failure);
             }
-            // Not known is not stopped.
+            // An unknown state must not be mistaken for a stopped workload.
             seen.with(|seen| *seen = None);
             tokio::time::sleep(delays.next().unwrap_or(PAUSE_MAX)).await;
         }
@@ -138,7 +139,7 @@ async fn follow_on(
                 });
                 match watched.await {
                     Ok(()) => {}
-                    // Only a list can say what happened meanwhile.
+                    // The resource version has expired, so list again.
                     Err(ApiFailure::Gone) => break,
                     Err(failure) => return Err(failure),
                 }
@@ -151,8 +152,8 @@ async fn follow_on(
     }
 }
 
-/// Nodes that a workload's pods run on, and how many pods these are; `None`: they cannot be read, and
-/// the advice about nodes is not given.
+/// Returns the number of nodes that run the workload's pods, and the number of pods. Returns `None`
+/// if the pods cannot be listed, in which case no node placement advice is given.
 async fn nodes(
     api: &Api,
     pods: &Kind,

@@ -1,5 +1,5 @@
-//! Watching over one controller: what people are told of it, and the restore of its objects when it
-//! comes back without. Asks nothing of a cluster in which nothing changes.
+//! The guard for one controller. It reports findings, and restores the controller's objects if the
+//! controller restarts without them. It sends no requests to a cluster in which nothing changes.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
@@ -27,15 +27,16 @@ use crate::kubernetes::{Connection, KubernetesConfig, Mirror};
 use crate::local::Local;
 use crate::sources::{Guard, Listener, Watch};
 
-/// After a restore that failed; doubled each time.
+/// Initial retry delay after a failed restore. It doubles on each failure.
 const AGAIN_MILLIS: u64 = 30_000;
 const AGAIN_MAX_MILLIS: u64 = 15 * 60_000;
-/// After the fleet could not be asked what became of a controller.
+/// Retry delay after the controller's history could not be read from the coordinators.
 const RECALL_AGAIN_MILLIS: u64 = 5_000;
-/// Why the last restore failed; for this machine's owner only, since it names objects (invariant K1).
+/// File that records why the last restore failed. It names objects, so it stays on this machine
+/// (invariant K1).
 const UNRESTORED_FILE: &str = "unrestored.txt";
 
-/// One controller that is watched over.
+/// Monitors one controller.
 struct ControllerGuard {
     source: String,
     connection: Connection,
@@ -45,30 +46,32 @@ struct ControllerGuard {
     place: Place,
     seen: Seen,
     memory: Memory,
-    /// What points hold of it.
+    /// The controller's state in recent backups.
     record: Arc<Record>,
     trouble: Option<Trouble>,
-    /// A restore that was begun and has not ended whole.
+    /// A restore that was started and has not completed.
     unfinished: Option<Unfinished>,
     failures: Failures,
-    /// There were no notes of it: from when on the fleet is asked, until it has answered.
+    /// If no state was persisted, the earliest time to query the coordinators for history. `None`
+    /// once that is done.
     recall_at: Option<u64>,
 }
 
-/// Restores that failed, one after the other.
+/// Backoff state for consecutive restore failures.
 #[derive(Default)]
 struct Failures {
     last: Option<(Sequence, Code)>,
     pause_millis: u64,
-    /// Not again before this moment.
+    /// The earliest time of the next attempt.
     again: u64,
 }
 
-/// Where a controller keeps what it cannot do without.
+/// Where a controller keeps its state.
 enum Place {
-    /// In objects, of which this hears; with what was found of them, and at which mark of it.
+    /// In Kubernetes objects tracked by the mirror. The last result is cached with the mirror's
+    /// change marker.
     Objects(Arc<Mirror>, Option<((u64, bool), Objects)>),
-    /// In itself.
+    /// Inside the controller.
     Own(Arc<dyn OwnState>, Answer),
 }
 
@@ -81,7 +84,7 @@ impl Place {
     }
 }
 
-/// A guard for each controller that the source's policy names. Blocking.
+/// Creates a guard for each controller in the source's configuration. Blocking.
 pub(crate) fn guards(kubernetes: &KubernetesConfig, watch: &Watch<'_>) -> Vec<Box<dyn Guard>> {
     let Some(mirror) = watch.follower.and_then(mirror_of) else { return Vec::new() };
     let mut begun = begun(&kubernetes.controllers, watch);
@@ -93,7 +96,8 @@ pub(crate) fn guards(kubernetes: &KubernetesConfig, watch: &Watch<'_>) -> Vec<Bo
     kubernetes.controllers.iter().map(guard).collect()
 }
 
-/// The guard of a controller whose state a source of another kind backs up. Blocking.
+/// Creates the guard for a controller whose state is backed up by a source of another kind.
+/// Blocking.
 pub(crate) fn of_own_state(
     controller: &Controller,
     connection: &Connection,
@@ -109,7 +113,7 @@ pub(crate) fn of_own_state(
     Box::new(guard)
 }
 
-/// Where the agent was stopped in a restore, it goes on.
+/// Loads the restores that were in progress when the agent stopped, so that they can resume.
 fn begun(controllers: &[Controller], watch: &Watch<'_>) -> BTreeMap<String, Unfinished> {
     let restored = controllers.iter().filter(|of| of.auto_restore == AutoRestore::OnEmpty);
     let labels: BTreeSet<String> =
@@ -131,7 +135,7 @@ impl Guard for ControllerGuard {
         if let Some((point, objects)) = holding.point {
             self.memory.point_holds(now, point, objects);
         }
-        // Not known is not stopped.
+        // An unknown state must not be mistaken for a stopped workload.
         let Some(Sight { workload, nodes }) = self.seen.get() else {
             self.trouble = None;
             self.memory.is_unseen(now);
@@ -189,7 +193,7 @@ impl Guard for ControllerGuard {
 
     fn notes(&self) -> Value {
         if self.recall_at.is_some() {
-            // The next agent has to ask, too.
+            // Persist nothing, so that the next agent also queries the history.
             return Value::Null;
         }
         let key_secret = self.record.get().key_secret == Some(true);
@@ -239,7 +243,8 @@ impl ControllerGuard {
         }
     }
 
-    /// What is there of its objects; looked for only where anything changed.
+    /// Returns the state of the controller's objects. The mirror is searched again only after a
+    /// change.
     fn objects(&mut self) -> Objects {
         match &mut self.place {
             Place::Objects(mirror, Some((known, objects))) if *known == mirror.mark() => *objects,
@@ -256,7 +261,8 @@ impl ControllerGuard {
         }
     }
 
-    /// Finds out what an agent before this one knew of it.
+    /// Recovers the previous agent's knowledge of the controller from the coordinators, if that is
+    /// due.
     async fn recall_if_due(&mut self, service: &Local) {
         let is_due = self.recall_at.is_some_and(|at| self.env.clock.elapsed_millis() >= at);
         let Some(newest) = self.record.get().newest.filter(|_| is_due) else { return };
@@ -269,11 +275,11 @@ impl ControllerGuard {
             }
         };
         self.recall_at = again.then(|| self.env.clock.elapsed_millis() + RECALL_AGAIN_MILLIS);
-        // What was seen before is judged anew with the next look.
+        // The next check reevaluates the earlier observation.
         self.trouble = self.trouble.filter(|trouble| !matches!(trouble, Trouble::Empty(_)));
     }
 
-    /// Whether it is done.
+    /// Searches the backup history and returns whether the search is complete.
     async fn recall(&mut self, service: &Local, newest: Sequence) -> Result<bool, RestoringError> {
         let (label, own) = (self.label(), self.place.own());
         if newest.get() == 1 || (own.is_none() && self.controller.objects.is_empty()) {
@@ -294,7 +300,7 @@ impl ControllerGuard {
             Recalled::Nothing => None,
             Recalled::Wanted(point, objects) => {
                 self.memory.recall(point, objects);
-                // Then something is back, and nobody restores the rest.
+                // Some objects were restored, and no restore is pending for the rest.
                 let is_left = before.is_unfinished && is_held && self.unfinished.is_none();
                 is_left.then(|| told::in_doubt(&label, None, option))
             }
@@ -306,7 +312,8 @@ impl ControllerGuard {
         Ok(true)
     }
 
-    /// Restores its objects if they are gone and the policy says so, and what an earlier try left.
+    /// Restores the controller's objects if they are missing and `auto_restore` allows it, or
+    /// resumes an unfinished restore.
     async fn restore_if_due(&mut self, service: &Local) -> Result<(), BackupError> {
         let env = self.env.clone();
         let empty = match self.trouble {
@@ -314,13 +321,14 @@ impl ControllerGuard {
             Some(Trouble::Missing | Trouble::Stopped) | None => None,
         };
         if empty.is_none() && self.unfinished.is_none() {
-            // One that was found not to be empty is told of until it is seen to have its state.
+            // If the controller turned out not to be empty, keep reporting the failure until its
+            // state is confirmed.
             if self.place.own().is_none() || self.objects() == Objects::Held {
                 self.failures = Failures::default();
             }
             return Ok(());
         }
-        // Before it is recalled, the newest point may be one of its fall.
+        // Until the history is read, the newest backup may be from after the loss.
         let is_due = self.recall_at.is_none()
             && self.memory.runs()
             && env.clock.elapsed_millis() >= self.failures.again;
@@ -340,7 +348,8 @@ impl ControllerGuard {
                 unfinished.tries += 1;
                 (unfinished.point, Some(unfinished))
             }
-            // All is gone anew. Newer points may have only what the unfinished restore brought.
+            // Everything was lost again. Newer backups may contain only the partial result of the
+            // unfinished restore.
             (Some(_), Some(unfinished)) => (unfinished.point, None),
             (None, None) => return Ok(()),
         };
@@ -370,11 +379,11 @@ impl ControllerGuard {
             }
         }
         let pause_millis = (self.failures.pause_millis * 2).clamp(AGAIN_MILLIS, AGAIN_MAX_MILLIS);
-        // After one that was done, too: watches tell of it a little later.
+        // Also wait after a successful restore, because watch events arrive with a delay.
         let again = env.clock.elapsed_millis() + pause_millis;
         let last = result.as_ref().err().map(|error| (point, error.code()));
         self.failures = Failures { last, pause_millis, again };
-        // What has a state of its own again is somebody's.
+        // A conflict means that the controller has state again, which must not be overwritten.
         let is_own = self.place.own().is_some();
         let goes_on = last.is_some_and(|(_, code)| !is_own || code != Code::Conflict);
         self.unfinished = unfinished.or_else(|| before.filter(|_| goes_on));
@@ -387,13 +396,13 @@ impl ControllerGuard {
                 announce(service, finding).await;
                 Ok(())
             }
-            // A newer agent of the cluster is active.
+            // A newer agent is active for the cluster.
             Err(RestoringError::Backup(error)) if error.code() == Code::StaleEpoch => Err(error),
             Err(_) => Ok(()),
         }
     }
 
-    /// Ends what was tried often enough; what a person is told of it then.
+    /// Abandons a restore that has exhausted its attempts, and returns the finding to report.
     async fn give_up(&mut self) -> Option<v1::Finding> {
         let env = self.env.clone();
         let now_ms = env.clock.now().as_millis();
@@ -417,7 +426,7 @@ impl ControllerGuard {
     }
 }
 
-/// Tells what a person clears.
+/// Reports a finding that a user must clear.
 async fn announce(service: &Local, finding: v1::Finding) {
     if let Err(error) = service.tell((vec![finding], Vec::new())).await {
         tracing::warn!(%error, "cannot report the completed restore");

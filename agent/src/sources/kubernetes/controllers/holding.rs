@@ -1,4 +1,5 @@
-//! What the newest points hold of a controller: from the manifests that the agent has at hand anyway.
+//! Tracks how much of a controller's state recent backups contain, using manifests that the agent
+//! already has.
 
 use std::sync::{Arc, Mutex, PoisonError};
 
@@ -9,23 +10,24 @@ use super::Controller;
 use super::own::{Held, OwnState};
 use crate::sources::{Listener, SeenPoint};
 
-/// What is known of one controller.
+/// The backup coverage of one controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Holding {
-    /// The newest proved point that was seen to hold its objects, and how many.
+    /// The newest complete backup seen with the controller's objects, and their number.
     pub(crate) point: Option<(Sequence, u64)>,
-    /// The newest point that was seen, whatever it holds.
+    /// The newest backup seen, regardless of its content.
     pub(crate) newest: Option<Sequence>,
-    /// Whether any point that was seen holds the Secret that opens its data; `None`: no such Secret is
-    /// named, or no point was seen.
+    /// Whether any backup seen contains the key Secret. `None` if no such Secret is configured or
+    /// no backup has been seen.
     pub(crate) key_secret: Option<bool>,
-    /// Of one with a state of its own: whether the newest point holds what it is set up from.
+    /// For a controller with internal state, whether the newest backup contains its initial
+    /// configuration.
     pub(crate) init_config: Option<bool>,
 }
 
 impl Holding {
     fn take(&mut self, point: Sequence, Held { things, key_secret, init_config }: Held) {
-        // A point that lacks it takes nothing from those before.
+        // A backup without the Secret does not invalidate earlier backups that have it.
         self.key_secret = self.key_secret.filter(|is| *is).or(key_secret);
         self.init_config = init_config;
         self.newest = self.newest.max(Some(point));
@@ -35,7 +37,7 @@ impl Holding {
     }
 }
 
-/// Keeps what is known of a controller.
+/// Maintains a controller's backup coverage.
 pub(super) struct Record {
     source: String,
     controller: Controller,
@@ -44,7 +46,8 @@ pub(super) struct Record {
 }
 
 impl Record {
-    /// With what an agent before this one knew.
+    /// Creates the tracker. `has_key_secret` comes from the state that the previous agent
+    /// persisted.
     pub(super) fn new(
         source: &str,
         controller: &Controller,
@@ -77,7 +80,7 @@ impl Record {
         Held { things, key_secret, init_config: None }
     }
 
-    /// Whether [`Self::earlier`] needs an item.
+    /// Returns whether [`Self::earlier`] needs the item.
     pub(super) fn is_about(&self, item: &Item) -> bool {
         if let Some(own) = &self.own {
             return own.is_about(item);
@@ -88,8 +91,9 @@ impl Record {
                 || key_secret.any(|it| it.path() == item.key.path))
     }
 
-    /// Takes note of a point from before this agent's time. How many of its objects that holds; `None` where it proves
-    /// nothing. No point proves that a state of its own was taken away.
+    /// Records a backup taken before this agent started, and returns the number of the controller's
+    /// objects in it. Returns `None` if the backup is inconclusive. A backup never proves that
+    /// internal state was removed.
     pub(super) fn earlier(&self, manifest: &Manifest) -> Option<u64> {
         let Held { things, key_secret, .. } = self.held(manifest);
         if key_secret == Some(true) {
@@ -182,7 +186,7 @@ mod tests {
         );
         let away = || ProofState::Failed("out of reach".to_owned());
         assert_eq!(note(3, &["core/ConfigMap/nv/a"], away()), (Some(true), Some((1, 1))));
-        // Seen by an agent before this one.
+        // The previous agent had already seen the Secret.
         assert_eq!(
             Record::new("kubernetes", &controller(), None, true).get().key_secret,
             Some(true)

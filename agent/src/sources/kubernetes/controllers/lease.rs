@@ -1,6 +1,8 @@
-//! The Lease that an agent holds while it changes its cluster by itself (invariant E1): of two
-//! agents only one does, and the one whose epoch is older never begins. The epoch is asked of the
-//! fleet besides, before each phase; the Lease is what two agents see that cannot both reach it.
+//! The Kubernetes Lease that an agent holds during an automatic restore (invariant E1).
+//!
+//! Only one agent restores at a time, and an agent with an older epoch never starts. The epoch is
+//! also checked with the coordinators before each phase. The Lease covers the case in which two
+//! agents cannot both reach the coordinators.
 
 use std::time::Duration;
 
@@ -11,44 +13,41 @@ use serde_json::{Value, json};
 
 use crate::kubernetes::api::{Api, ApiFailure, Asked};
 
-/// The Lease, in the agent's own namespace.
+/// Name of the Lease, which is in the agent's own namespace.
 pub(crate) const NAME: &str = "strongroom-restore";
-/// Who did not renew it for so long has lost it.
+/// Lease duration. A holder that does not renew within this time loses the Lease.
 const SECONDS: u64 = 15;
 const EPOCH: &str = "strongroom-epoch";
 const PAUSE: Duration = Duration::from_secs(1);
-/// Somebody who restores for longer is let go on; the caller tries again later.
+/// Maximum wait for another holder. The caller then retries later.
 const WAIT_MAX_MILLIS: u64 = 60_000;
 
-/// Why an agent may not, or not any more, change its cluster.
+/// The reason why an agent may not start or continue an automatic restore.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum LeaseError {
-    /// The API server.
     #[error(transparent)]
     Api(#[from] ApiFailure),
-    /// Another agent is at it.
     #[error("another agent of this cluster is running a restore")]
     Held,
-    /// A newer agent took it.
     #[error(
         "a newer agent of this cluster holds the Lease (its epoch is {theirs}, this agent's is {ours})"
     )]
     Newer {
-        /// Ours.
+        /// This agent's epoch.
         ours: Epoch,
-        /// In the Lease.
+        /// The epoch recorded in the Lease.
         theirs: u64,
     },
 }
 
-/// What a Lease says to somebody who wants it. Pure.
+/// The state of a Lease from the perspective of an agent that wants it.
 #[derive(Debug, PartialEq, Eq)]
 enum Standing {
-    /// Nobody's, or ours.
+    /// Unheld, or held by this agent.
     Free,
-    /// Somebody's, who may have died.
+    /// Held by another agent, which may have died.
     Held,
-    /// A newer agent's.
+    /// Last written by an agent with a newer epoch.
     Newer(u64),
 }
 
@@ -66,19 +65,20 @@ fn standing(lease: &Value, holder: &str, epoch: Epoch) -> Standing {
     }
 }
 
-/// A Lease that is held.
+/// An acquired Lease.
 pub(crate) struct Lease {
     api: Api,
     env: Env,
     url: String,
     holder: String,
     epoch: Epoch,
-    /// Changes with everybody's write: ours goes through only where nobody wrote since.
+    /// The last known `resourceVersion`. A write succeeds only if no other write has happened
+    /// since.
     version: String,
 }
 
 impl Lease {
-    /// Waits for it, at most a minute.
+    /// Acquires the Lease, waiting at most one minute.
     pub(crate) async fn take(
         api: &Api,
         holder: String,
@@ -90,8 +90,8 @@ impl Lease {
         let (api, env) = (api.clone(), env.clone());
         let mut lease = Self { api, env, url, holder, epoch, version: String::new() };
         let begun = lease.env.clock.elapsed_millis();
-        // The version that its holder wrote last, and since when it is known here: no clock of
-        // another machine is believed.
+        // The holder's latest version and the local time at which it was first seen. Clocks of
+        // other machines are not trusted.
         let mut silent: Option<(String, u64)> = None;
         loop {
             let now = lease.env.clock.elapsed_millis();
@@ -121,7 +121,7 @@ impl Lease {
                 version.clone_into(&mut lease.version);
                 match lease.renew().await {
                     Ok(()) => return Ok(lease),
-                    // Somebody was faster.
+                    // Another agent won the race.
                     Err(LeaseError::Held) => continue,
                     Err(error) => return Err(error),
                 }
@@ -133,13 +133,13 @@ impl Lease {
         }
     }
 
-    /// Says that it is still needed. Fails where anybody else wrote it since.
+    /// Renews the Lease. Fails if another writer has modified it.
     pub(crate) async fn renew(&mut self) -> Result<(), LeaseError> {
         let holder = self.holder.clone();
         self.write(&holder).await
     }
 
-    /// Gives it back; who cannot is waited out by the next.
+    /// Releases the Lease. If that fails, the next agent waits for it to expire.
     pub(crate) async fn end(mut self) {
         if let Err(error) = self.write("").await {
             tracing::warn!(%error, "cannot release the restore Lease");
@@ -156,7 +156,7 @@ impl Lease {
     }
 
     fn object(&self, holder: &str) -> Value {
-        // For people who look: agents do not believe each other's clocks.
+        // The renew time is informational only. Agents do not trust each other's clocks.
         let now = i64::try_from(self.env.clock.now().as_millis()).unwrap_or(i64::MAX);
         let now = jiff::Timestamp::from_millisecond(now).unwrap_or(jiff::Timestamp::MAX);
         let now = now.strftime("%Y-%m-%dT%H:%M:%S%.6fZ").to_string();
@@ -216,7 +216,7 @@ mod tests {
             (lease("other", "3"), Standing::Held),
             (lease("other", "2"), Standing::Held),
             (lease("other", "no number"), Standing::Held),
-            // Whoever held it last: an older agent does not begin any more.
+            // An older agent never starts, even if the Lease has been released.
             (lease("other", "4"), Standing::Newer(4)),
             (lease("", "4"), Standing::Newer(4)),
         ] {

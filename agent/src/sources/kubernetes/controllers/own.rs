@@ -1,5 +1,5 @@
-//! A controller that keeps its state in itself and not in objects of the cluster. The source that backs that state up
-//! says whether it is there, and how it comes back.
+//! Support for controllers that keep their state internally instead of in Kubernetes objects. The
+//! source that backs up that state detects whether it is present and provides the restore target.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
@@ -12,58 +12,61 @@ use super::standing::Objects;
 use crate::restore::Target;
 
 const LOOK: Duration = Duration::from_millis(500);
-/// Between two questions while its workload stays as it is. Each may cost it a tenth of a second.
+/// Query interval while the state is present and the workload is unchanged. Each query can cost the
+/// controller 100 ms.
 const WHILE_HELD: Duration = Duration::from_secs(60);
 const WHILE_EMPTY: Duration = Duration::from_secs(3);
 
-/// Which try of a restore by the agent it is.
+/// The stage of an automatic restore attempt.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Try {
-    /// Nothing was touched yet.
+    /// No earlier attempt was made.
     First,
-    /// An earlier one may have logged in, and wrote nothing.
+    /// An earlier attempt may have logged in, but wrote nothing.
     Again,
-    /// An earlier one saw that it was empty, and may have written a part.
+    /// An earlier attempt found the controller empty, and may have written part of the state.
     AfterWriting,
 }
 
-/// What a point holds of such a controller.
+/// The part of a controller's state that a backup contains.
 pub(crate) struct Held {
-    /// How many things, of which its state is one; 0 where that is not there or was not proved.
+    /// Number of items, counting the state itself as one. Zero if the state is missing or the
+    /// source is not complete.
     pub(crate) things: u64,
-    /// Whether the Secret that opens its state is among them; `None`: the point knows nothing of it.
+    /// Whether the backup contains the Secret that decrypts the state, or `None` if unknown.
     pub(crate) key_secret: Option<bool>,
-    /// The same of what it is set up from.
+    /// Whether the backup contains the initial configuration, or `None` if unknown.
     pub(crate) init_config: Option<bool>,
 }
 
-/// The state of such a controller.
+/// Access to a controller's internal state.
 pub(crate) trait OwnState: Send + Sync {
-    /// Asks the controller whether it has it.
+    /// Queries the controller for whether its state is present.
     fn look(&self) -> BoxFuture<'_, Objects>;
-    /// What a point has of it.
+    /// Returns the part of the state that a backup contains.
     fn held(&self, manifest: &Manifest) -> Held;
-    /// Whether an item counts for how many things a point has of it.
+    /// Returns whether an item counts toward that result.
     fn is_about(&self, item: &Item) -> bool;
-    /// The option of `restore` that brings it back.
+    /// Returns the `restore` flag that restores the state.
     fn option(&self) -> &'static str;
-    /// What brings it back, and ends with `CONFLICT` where the controller is not empty.
+    /// Returns a restore target that fails with `CONFLICT` if the controller is not empty.
     fn target(&self, attempt: Try) -> Box<dyn Target>;
 }
 
-/// The last answer, and after how many changes of the workload it was asked for.
+/// The latest query result, with the workload's change count at the time of the query.
 #[derive(Clone, Default)]
 pub(super) struct Answer(Arc<Mutex<Option<(u64, Objects)>>>);
 
 impl Answer {
-    /// What was said before the workload changed says nothing now.
+    /// Returns the latest result, or `Unknown` if the workload has changed since.
     pub(super) fn get(&self, seen: &Seen) -> Objects {
         let last = *self.0.lock().unwrap_or_else(PoisonError::into_inner);
         last.filter(|(changes, _)| *changes == seen.changes())
             .map_or(Objects::Unknown, |(_, is)| is)
     }
 
-    /// Asks whenever a workload that runs has changed, and now and then. Never ends.
+    /// Queries the controller periodically, and whenever its running workload changes. Never
+    /// returns.
     pub(super) async fn keep(self, state: Arc<dyn OwnState>, seen: Seen) {
         let (mut asked, mut pause) = (None::<(u64, Instant)>, LOOK);
         loop {

@@ -1,42 +1,41 @@
-//! How well a controller would survive: the advice that vendors give, held against what is there.
-//! Pure.
+//! Checks a controller's resilience against its vendor's recommendations.
 
 use super::workload::Workload;
 
-/// Fewer replicas than this do not outlive a node.
+/// Minimum number of replicas that survives a node failure.
 const REPLICAS_MIN: u64 = 3;
 
-/// What is known of a controller's surroundings; `None`: not known, or not asked for.
+/// Facts about a controller's environment. `None` means unknown or not configured.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(crate) struct Surroundings {
-    /// Nodes that its pods run on, and how many pods these are.
+    /// The number of nodes that run its pods, and the number of those pods.
     pub(crate) nodes: Option<(usize, usize)>,
-    /// Whether the ConfigMap that it is set up from is there.
+    /// Whether its initialization ConfigMap exists.
     pub(crate) init_config: Option<bool>,
-    /// Whether any point holds the Secret that opens its data.
+    /// Whether any backup contains the Secret that decrypts its data.
     pub(crate) key_secret: Option<bool>,
-    /// Whether the agent brings its own state back by itself, as a volume would.
+    /// Whether the agent restores its internal state automatically, which substitutes for a volume.
     pub(crate) is_restored: bool,
 }
 
-/// What is weak.
+/// A resilience weakness of a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Weakness {
     /// Fewer than three replicas are desired.
     FewReplicas,
-    /// All its pods are on one node.
+    /// All of its pods run on one node.
     OneNode,
-    /// Nothing keeps its pods apart.
+    /// No anti-affinity or topology spread constraint separates its pods.
     NotSpread,
-    /// No volume outlives its pods.
+    /// It has no persistent volume.
     NoVolume,
-    /// What it is set up from is not there.
+    /// Its initial configuration is missing.
     NoInitConfig,
-    /// The Secret that opens its data is in no point.
+    /// No backup contains the Secret that decrypts its data.
     KeySecretNotKept,
 }
 
-/// What is weak of a controller. One that is scaled to zero is not judged by its replicas.
+/// Returns a controller's weaknesses. The replica count is not checked if it is scaled to zero.
 pub(crate) fn weaknesses(workload: &Workload, around: Surroundings) -> Vec<Weakness> {
     let runs = workload.desired > 0;
     let one_node = around.nodes.is_some_and(|(nodes, pods)| nodes == 1 && pods > 1);
@@ -80,7 +79,7 @@ mod tests {
         };
         for (workload, around, expected) in [
             (good.clone(), all_good, vec![]),
-            // What is not known is not blamed.
+            // Unknown facts are not reported as weaknesses.
             (good.clone(), Surroundings::default(), vec![]),
             (workload(&|w| w.desired = 2), all_good, vec![W::FewReplicas]),
             (workload(&|w| w.desired = 0), all_good, vec![]),

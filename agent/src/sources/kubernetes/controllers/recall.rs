@@ -1,6 +1,8 @@
-//! What an agent without notes finds out about a controller from the fleet: which point holds its objects, and from the
-//! findings of the agent before, whether they fell with it. What may have been taken away on purpose is never
-//! restored by itself: a person is told.
+//! Reconstructs a controller's history from the coordinators when the agent has no persisted state.
+//!
+//! Backups show which one contains the controller's objects, and the previous agent's findings show
+//! whether the objects were lost in a controller failure. Objects that may have been deleted on
+//! purpose are reported, never restored automatically.
 
 use std::ops::ControlFlow;
 use std::sync::Arc;
@@ -24,18 +26,20 @@ use crate::opened::OpenedPoint;
 use crate::point_store::{PointInfo, StoreError};
 use crate::progress::NoProgress;
 
-/// The findings that say what became of a controller: they stand until they were read.
+/// The finding kinds that record a controller's history. They stay open until the history has been
+/// read.
 pub(super) const WITNESSES: [&FindingKind; 4] =
     [&CONTROLLER_EMPTY, &CONTROLLER_RESTORE_FAILED, &CONTROLLER_STOPPED, &CONTROLLER_MISSING];
 
-/// What the agent before this one told the fleet of a controller.
+/// The findings that the previous agent reported for a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
 pub(super) struct Told {
-    /// It came back without objects that it should have.
+    /// The controller restarted without its objects.
     is_empty: bool,
-    /// A restore of them has not ended whole.
+    /// A restore of the objects did not complete.
     pub(super) is_unfinished: bool,
-    /// When it ran last, in milliseconds since 1970. Older coordinators do not say.
+    /// When the controller last ran, in milliseconds since the Unix epoch. Older coordinators do
+    /// not provide this.
     fell_ms: Option<u64>,
 }
 
@@ -52,32 +56,33 @@ impl Told {
         }
     }
 
-    /// Whether objects that went at this moment fell with it.
+    /// Returns whether objects that disappeared at `gone_ms` were lost in the controller's failure.
     fn fell_with(self, gone_ms: u64) -> bool {
         let is_soon = |fell_ms: u64| fell_ms.saturating_sub(gone_ms) < UNWANTED_MILLIS;
         self.is_empty || self.is_unfinished || self.fell_ms.is_some_and(is_soon)
     }
 }
 
-/// What the points say.
+/// The result of searching the backup history.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Recalled {
-    /// It has no objects that anybody wants.
+    /// There are no objects to restore.
     Nothing,
-    /// This point holds so many of them.
+    /// The backup to restore from, and the number of objects in it.
     Wanted(Sequence, u64),
-    /// This point holds them, newer ones do not, and nobody knows why.
+    /// This backup contains the objects, newer ones do not, and the cause is unknown.
     InDoubt(Sequence),
 }
 
-/// Goes back through the proved points, as [`super::standing::Memory`] went forward. Pure.
+/// Searches complete backups from newest to oldest, mirroring the forward logic of
+/// [`super::standing::Memory`].
 pub(super) struct Search {
     told: Told,
     now_ms: u64,
-    /// Since when points hold none of its objects.
+    /// The time since which backups contain none of the objects.
     gone_ms: Option<u64>,
     found: Option<(Sequence, u64)>,
-    /// From when to when there were as many as that point has.
+    /// The period during which the object count equaled that of the backup found.
     span_ms: (u64, u64),
 }
 
@@ -86,12 +91,12 @@ impl Search {
         Self { told, now_ms, gone_ms: None, found: None, span_ms: (now_ms, now_ms) }
     }
 
-    /// Whether what went at this moment is of nobody's concern any more.
+    /// Returns whether objects that disappeared at `gone_ms` are no longer relevant.
     fn is_forgotten(&self, gone_ms: u64) -> bool {
         !self.told.fell_with(gone_ms) && self.now_ms.saturating_sub(gone_ms) >= HOLD_MILLIS
     }
 
-    /// The next older point holds so many of its objects.
+    /// Processes the next older backup, given its object count.
     fn see(&mut self, point: Sequence, at_ms: u64, objects: u64) -> ControlFlow<()> {
         let known = self.found.map_or(0, |(_, objects)| objects);
         if objects < known {
@@ -105,7 +110,8 @@ impl Search {
             self.gone_ms = Some(at_ms);
             self.is_forgotten(at_ms)
         } else {
-            // Beside fewer it ran for a minute, or they were a step of its fall.
+            // A count is final once it lasted a minute while the controller ran. A shorter period
+            // was a step in the failure.
             let until_ms = self.span_ms.1.min(self.told.fell_ms.unwrap_or(u64::MAX));
             until_ms.saturating_sub(at_ms) >= UNWANTED_MILLIS
         };
@@ -123,7 +129,8 @@ impl Search {
     }
 }
 
-/// Reads the manifests from `newest` back, as far as the search needs them. On a thread of its own, as a restore.
+/// Reads manifests backward from `newest` until the search ends. Like a restore, it runs on a
+/// separate thread.
 pub(super) async fn recall(
     access: Access,
     env: &Env,
@@ -160,7 +167,7 @@ async fn read_back(
             async move { CatalogClient::new(channel).list_points(request).await }
         });
         let page = listing.await.map_err(StoreError::from)?;
-        // Those of keys that were lost do not open here.
+        // Backups from an earlier key lineage cannot be decrypted here.
         let points =
             page.points.into_iter().filter(|point| point.lineage == through.info().lineage);
         let points = points.map(|point| PointInfo::from_wire(through.info().fleet, point));
@@ -198,7 +205,8 @@ mod tests {
 
     const NOW: u64 = 1_000_000;
 
-    /// `points`: seconds ago and objects, oldest first, numbered from 1. With how many of them were read.
+    /// Runs a search and returns its result with the number of backups read. `points` holds the age
+    /// in seconds and the object count of each backup, oldest first, numbered from 1.
     fn recalled(told: Told, points: &[(u64, u64)]) -> (Recalled, usize) {
         let mut search = Search::new(told, NOW * 1000);
         let mut read = 0;
@@ -221,13 +229,13 @@ mod tests {
             (empty, &gone[..], (Recalled::Wanted(point(2), 5), 3)),
             (fell(3100), &gone, (Recalled::Wanted(point(2), 5), 4)),
             (fell(2950), &gone, (Recalled::Wanted(point(2), 5), 3)),
-            // It ran without them for a minute, or nobody knows.
+            // The controller ran without the objects for a minute, or there is no record.
             (fell(2940), &gone, (Recalled::InDoubt(point(2)), 3)),
             (silent, &gone, (Recalled::InDoubt(point(2)), 3)),
             (silent, &long_gone, (Recalled::Nothing, 2)),
             (empty, &long_gone, (Recalled::Wanted(point(1), 5), 4)),
             (empty, &one_by_one, (Recalled::Wanted(point(1), 500), 4)),
-            // Some were taken away long before it fell, and some when it had fallen.
+            // Some objects were deleted long before the failure, and some after it.
             (empty, &[(9000, 500), (5000, 300), (3000, 0)], (Recalled::Wanted(point(2), 300), 2)),
             (fell(5010), &[(9000, 500), (5000, 300)], (Recalled::Wanted(point(1), 500), 2)),
             (empty, &[(20, 0)], (Recalled::Nothing, 1)),

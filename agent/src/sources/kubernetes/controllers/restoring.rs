@@ -1,6 +1,7 @@
-//! The restore that an agent does by itself: a recovery point of what is there first, then the
-//! Lease, then the objects, phase by phase; before each the Lease and the agent's epoch are proved
-//! anew (invariant E1).
+//! Automatic restore of a controller's objects.
+//!
+//! The agent takes a safety backup, acquires the Lease and restores the objects phase by phase. It
+//! checks the Lease and its own epoch again before each phase (invariant E1).
 
 mod state;
 
@@ -27,51 +28,48 @@ use crate::point_store::{FleetPointStore, PointSelector, SharedStore, StoreError
 use crate::progress::NoProgress;
 use crate::restore::{Action, Choice, Fence, Outcome, Plan, Policy, Request, RestoreError, Run};
 
-/// A restore that was done.
+/// The result of a completed automatic restore.
 #[derive(Debug)]
 pub(crate) struct Restored {
-    /// Objects that were written.
+    /// Number of objects written.
     pub(crate) objects: usize,
-    /// Objects that are not as the point has them: changed at once, left to somebody, or not to be read.
+    /// Number of objects that do not match the backup: changed immediately, left unchanged on
+    /// purpose, or unreadable.
     pub(crate) unlike: usize,
-    /// The point that holds what was there before.
+    /// The backup that contains the state before the restore.
     pub(crate) safety: Sequence,
 }
 
-/// Why it was not done, or not whole.
+/// An error that prevented or interrupted an automatic restore.
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum RestoringError {
-    /// The point of what is there could not be made: nothing was touched.
     #[error("cannot create a safety backup, so nothing was changed: {0}")]
     Backup(#[from] BackupError),
-    /// The point could not be read.
+    /// The backup could not be read.
     #[error(transparent)]
     Store(#[from] StoreError),
-    /// The point could not be opened.
+    /// The backup could not be opened.
     #[error(transparent)]
     Point(#[from] PointError),
-    /// The cluster could not be asked.
+    /// A Kubernetes API request failed.
     #[error(transparent)]
     Api(#[from] ApiFailure),
-    /// Another agent is at it.
+    /// The Lease could not be acquired.
     #[error(transparent)]
     Lease(#[from] LeaseError),
-    /// The restore itself.
     #[error(transparent)]
     Restore(#[from] RestoreError),
-    /// That it begins could not be noted: nothing was touched.
     #[error("cannot record the restore, so it was not started: {0}")]
     Note(#[from] HomeError),
-    /// Something of it is there that no fresh installation makes: nothing was touched.
+    /// An object exists that a fresh installation does not create. Nothing was changed.
     #[error("{example} exists: only an empty controller is restored automatically")]
     NotEmpty {
-        /// One object.
+        /// The path of one such object.
         example: String,
     },
-    /// Some objects were not restored.
     #[error("cannot restore {}:\n{}", count(.0.len() as u64, "object"), .0.join("\n"))]
     Partial(
-        /// Which, and why.
+        /// Each object's path with the reason.
         Vec<String>,
     ),
 }
@@ -93,29 +91,30 @@ impl RestoringError {
     }
 }
 
-/// What is restored, and by whom.
+/// One automatic restore attempt.
 pub(super) struct Work {
     pub(super) service: Local,
     pub(super) env: Env,
     pub(super) source: String,
     pub(super) connection: Connection,
-    /// None: its objects are all that it has.
+    /// `None` if the controller's state consists only of Kubernetes objects.
     pub(super) own: Option<Arc<dyn OwnState>>,
     pub(super) controller: Controller,
-    /// What findings and notes call it.
+    /// The controller's name in findings and persisted state.
     pub(super) label: String,
-    /// The point that has its objects.
+    /// The backup to restore from.
     pub(super) point: Sequence,
-    /// What an earlier try left.
+    /// The progress of an earlier attempt.
     pub(super) unfinished: Option<Unfinished>,
     pub(super) state_dir: PathBuf,
 }
 
-/// How a try ended, and what it left.
+/// The result of an attempt, and the work that remains.
 pub(super) type Tried = (Result<Restored, RestoringError>, Option<Unfinished>);
 
 impl Work {
-    /// On a thread of its own: thousands of objects are compared, and backups go on beside it.
+    /// Runs the restore on a separate thread, because it compares thousands of objects while
+    /// backups continue.
     pub(super) async fn restore(mut self) -> Tried {
         let (env, runtime) = (self.env.clone(), Handle::current());
         let (begun, label) = (Begun::at(&self.state_dir), self.label.clone());
@@ -135,13 +134,14 @@ impl Work {
 
     async fn restore_here(&mut self) -> Result<Restored, RestoringError> {
         let safety = match self.own {
-            // No backup gets into one that is empty: a safety file is made of it.
+            // An empty controller cannot be backed up, so a safety file is written instead.
             Some(_) => self.point,
             None => Sequence::new(self.service.back_up_all().await?.sequence),
         };
         let access = self.service.access().await.ok_or(BackupError::Lost)?;
         let api = Api::connect(&self.connection).await?;
-        // A machine that was cloned has the same instance: only one of the two may hold the Lease.
+        // A cloned machine has the same instance ID, so add a random suffix to keep holders
+        // distinct.
         let holder = format!("{}/{}", access.instance, SessionId::random(&*self.env.random));
         let lease = Lease::take(&api, holder, access.epoch, &self.env).await?;
         let guarded = Guarded { lease: tokio::sync::Mutex::new(lease), access };
@@ -181,7 +181,8 @@ impl Work {
         done
     }
 
-    /// `newest` holds what is there now, `first` what was there before the first try.
+    /// Restores the objects. `newest` contains the current state, and `first` the state before the
+    /// first attempt.
     async fn write(
         &mut self,
         guarded: &Guarded,
@@ -200,12 +201,12 @@ impl Work {
                 include: self.controller.objects.clone(),
                 ..Choice::default()
             },
-            // What a fresh installation made by itself gives way to what was there.
+            // Overwrite the defaults that the fresh installation created.
             on_conflict: Policy::Overwrite,
             safety_directory: Some(self.state_dir.clone()),
         };
         if self.unfinished.is_none() {
-            // People may have begun anew with other objects while this waited its turn.
+            // Users may have created new objects while this restore was waiting.
             let mut there = newest.manifest().items.iter().filter(|i| i.key.source == self.source);
             if let Some(item) = there.find(|item| self.controller.owns(&item.key.path)) {
                 let example = String::from_utf8_lossy(&item.key.path).into_owned();
@@ -215,10 +216,11 @@ impl Work {
         let mut objects = cluster.objects(opened, request).await?;
         let plan = &mut objects.plan;
         plan.leave_runs();
-        // The watches may not have told of everything that the policy leaves out.
+        // Also check the live objects, because the watches may miss objects that the policy
+        // excludes.
         let is_kept = |object: &&PlannedObject| {
             let is_there = matches!(object.action, Action::Unchanged | Action::Overwrite);
-            // Volumes come along with their claims, and wait for them.
+            // Ignore PersistentVolumes, which are included with their PVCs and wait for them.
             let is_its_own = self.controller.objects.matches(object.path.as_bytes());
             is_there && is_its_own && !self.controller.defaults.matches(object.path.as_bytes())
         };
@@ -237,7 +239,8 @@ impl Work {
         });
         let mut left_alone = 0;
         {
-            // What a fresh installation made gives way, but not what somebody made of it since the first try.
+            // Overwrite a fresh installation's defaults, unless they were modified after the first
+            // attempt.
             let before = PointObjects::of(first, Some(&self.source));
             let is_again = unfinished.tries > 1;
             for object in &mut plan.objects {
@@ -245,7 +248,7 @@ impl Work {
                 let gives_way =
                     is_default && !object.is_swapped() && !(is_again && before.has_other(object));
                 let action = match object.was_ending() {
-                    // Nobody is there to ask for what was being deleted.
+                    // An object that was being deleted is restored only on a user's request.
                     true => Action::Skip,
                     false => unfinished.narrow(&object.path, object.action, gives_way),
                 };
@@ -276,7 +279,7 @@ impl Work {
         let safety = unfinished.safety;
         let restored =
             Restored { objects: unfinished.written, unlike: unlike + left_alone, safety };
-        // Should the note stay, there is nothing left to do by it.
+        // If removing the record fails, it lists no remaining work.
         unfinished.left = Some(BTreeSet::new());
         begun.note(&self.label, None)?;
         self.unfinished = None;
@@ -284,7 +287,7 @@ impl Work {
     }
 }
 
-/// Opens a point of the agent's own cluster. Its store is the caller's to end.
+/// Opens a backup of the agent's own cluster. The caller must end its store.
 pub(super) async fn open(
     access: &Access,
     point: Sequence,
@@ -305,7 +308,7 @@ pub(super) async fn open(
     }
 }
 
-/// The right to go on, proved before each phase.
+/// A fence that checks the Lease and the agent's epoch before each phase.
 struct Guarded {
     lease: tokio::sync::Mutex<Lease>,
     access: Access,
@@ -316,7 +319,7 @@ impl Fence for Guarded {
         Box::pin(async move {
             let renewed = self.lease.lock().await.renew().await;
             renewed.map_err(|error| error.to_string())?;
-            // Nothing is told: it is a question, and the fleet answers who is the active one.
+            // Send an empty report, which the coordinators accept only from the active agent.
             let asked = tell(&self.access.client, self.access.epoch, Vec::new(), Vec::new()).await;
             asked.map_err(|error: ApiError| error.to_string())
         })

@@ -1,68 +1,69 @@
-//! Whether a controller runs, was away, and came back without its objects. Pure: moments and what
-//! was seen are handed in.
+//! State machine that detects whether a controller is running, was down, or restarted without its
+//! objects. The caller supplies times and observations.
 //!
-//! "Empty" is said only of what was read whole: nothing is there but what a fresh installation has
-//! by itself. Objects that went away while the controller ran were taken away by somebody, and are
-//! not brought back.
+//! A controller is empty only if its objects were read completely and none exist beyond a fresh
+//! installation's defaults. Objects that disappeared while the controller was running were deleted
+//! on purpose, and are not restored.
 
 use proto_types::Sequence;
 use serde::{Deserialize, Serialize};
 
-/// With replicas desired and none ready for so long, a controller counts as stopped.
+/// Time with desired but no ready replicas after which a controller is considered stopped.
 pub(crate) const STOPPED_MILLIS: u64 = 15_000;
-/// A controller that is back may be about to get its objects from somebody else.
+/// Grace period after a restart, during which another tool may recreate the objects.
 const EMPTY_MILLIS: u64 = 5_000;
-/// What was gone for so long beside a running controller is not wanted any more.
+/// Time after which objects missing from a running controller are considered deleted on purpose.
 pub(crate) const UNWANTED_MILLIS: u64 = 60_000;
-/// So long the point that it needs is held at a time: an agent may hold none for more than eight days.
+/// Duration of each hold on the backup needed for a restore. An agent's holds are limited to eight
+/// days.
 pub(crate) const HOLD_MILLIS: u64 = 7 * 24 * 3_600_000;
-/// So long while it is not known whether anything is wrong.
+/// Hold duration while it is unclear whether anything is wrong.
 const DOUBT_HOLD_MILLIS: u64 = 3_600_000;
 
-/// What is there of a controller's objects.
+/// The presence of a controller's objects.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Objects {
-    /// They could not all be read: that is not "empty".
+    /// The objects could not all be read. This is not the same as empty.
     Unknown,
-    /// Only what a fresh installation has.
+    /// Only a fresh installation's defaults exist.
     Empty,
-    /// At least one that only people or a backup bring.
+    /// At least one object exists that a fresh installation does not create.
     Held,
 }
 
-/// One look at a controller.
+/// One observation of a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) struct Seen {
-    /// Replicas desired and ready; `None`: the workload is not there.
+    /// Desired and ready replicas, or `None` if the workload does not exist.
     pub(crate) replicas: Option<(u64, u64)>,
     pub(crate) objects: Objects,
 }
 
-/// What is wrong with it.
+/// A problem with a controller.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Trouble {
-    /// The workload is not there.
+    /// The workload does not exist.
     Missing,
-    /// None of its replicas is ready.
+    /// No replica is ready.
     Stopped,
-    /// It runs, and its objects are gone. They were in this point.
+    /// The controller is running without its objects, which this backup contains.
     Empty(Sequence),
 }
 
-/// What outlives the agent's process.
+/// The part of the state that is persisted across agent restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Kept {
-    /// The newest proved point that holds its objects.
+    /// The newest complete backup that contains the controller's objects.
     pub(crate) point: Option<Sequence>,
-    /// How many of them.
+    /// Number of objects in that backup.
     #[serde(default)]
     pub(crate) objects: u64,
-    /// Objects of points up to this one are not wanted any more.
+    /// Objects in backups up to this one were deleted on purpose.
     pub(crate) unwanted: Option<Sequence>,
-    /// Whether its objects went away while it ran, seen by an agent.
+    /// Whether an agent saw the objects disappear while the controller was running.
     pub(crate) taken_away: bool,
-    /// Whether any point that was seen holds the Secret that opens its data.
+    /// Whether any backup seen contains the Secret that decrypts the controller's data.
     #[serde(default, skip_serializing_if = "std::ops::Not::not")]
     pub(crate) key_secret: bool,
 }
@@ -70,32 +71,33 @@ pub(crate) struct Kept {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Workload {
     Missing,
-    /// Scaled to zero: maintenance.
+    /// Scaled to zero, for maintenance.
     Resting,
     Unready,
     Running,
 }
 
-/// What is remembered of one controller.
+/// Tracks the health of one controller.
 #[derive(Debug, Clone)]
 pub(crate) struct Memory {
     kept: Kept,
-    /// Whether it was away since its objects were last there.
+    /// Whether the controller has been down since its objects were last present.
     away: bool,
-    /// Since when it has neither run nor rested, whether it was missing or only not ready.
+    /// The time since which the workload has been missing or not ready.
     down: Option<u64>,
-    /// Since when nobody knows whether it runs.
+    /// The time since which the workload could not be observed.
     unseen: Option<u64>,
     workload: Option<(Workload, u64)>,
     objects: Option<(Objects, u64)>,
-    /// The newest point with fewer objects, the least there were, and since when the controller runs beside that
-    /// many: such a point may have been made while they went away one by one.
+    /// The newest backup with fewer objects, the lowest count, and the time since which the
+    /// controller has run with that count. Such a backup may have been taken while the objects were
+    /// disappearing.
     fewer: Option<(Sequence, u64, u64)>,
 }
 
 impl Memory {
-    /// After a start nobody knows whether the controller ran meanwhile: it counts as away, unless
-    /// its objects were seen to be taken away before.
+    /// Creates the tracker. The controller may have been down while the agent was stopped, so that
+    /// is assumed, unless its objects were already seen to be deleted on purpose.
     pub(crate) fn new(kept: Kept) -> Self {
         let away = !kept.taken_away;
         Self { kept, away, down: None, unseen: None, workload: None, objects: None, fewer: None }
@@ -105,33 +107,33 @@ impl Memory {
         self.kept
     }
 
-    /// Whether it ran when it was looked at last.
+    /// Returns whether the controller was running at the last observation.
     pub(crate) fn runs(&self) -> bool {
         self.workload.is_some_and(|(workload, _)| workload == Workload::Running)
     }
 
-    /// The point that it would be restored from, where newer ones lack what that has; and for how many
-    /// milliseconds it is to be held.
+    /// Returns the backup to restore from if newer backups lack its objects, with the hold duration
+    /// in milliseconds.
     pub(crate) fn wanted(&self, newest: Option<Sequence>) -> Option<(Sequence, u64)> {
         let point = self.kept.point.filter(|point| Some(*point) < newest)?;
         match (self.runs(), self.objects) {
-            // Somebody took a few away, or they are about to fall one by one.
+            // Either a few objects were deleted on purpose, or a gradual loss is starting.
             (true, Some((Objects::Held, _))) => self.fewer.map(|_| (point, DOUBT_HOLD_MILLIS)),
             _ => Some((point, HOLD_MILLIS)),
         }
     }
 
-    /// A proved point holds so many of its objects.
+    /// Records the object count of a complete backup.
     pub(crate) fn point_holds(&mut self, now: u64, point: Sequence, objects: u64) {
         if Some(point) == self.kept.point {
-            // What an older agent noted has no number.
+            // State persisted by an older agent has no count.
             self.kept.objects = self.kept.objects.max(objects);
         }
         if Some(point) <= self.kept.unwanted || Some(point) <= self.kept.point {
             return;
         }
         if self.kept.point.is_some() && objects < self.kept.objects {
-            // Each new low may be one more step of a fall.
+            // Each new minimum may be another step in a failure.
             let (least, since) = match self.fewer {
                 Some((_, least, since)) if objects >= least => (least, since),
                 _ => (objects, now),
@@ -142,19 +144,20 @@ impl Memory {
         }
     }
 
-    /// This is the point that an agent before this one would have restored from, whatever newer ones hold.
+    /// Sets the backup that the previous agent would have restored from, regardless of newer
+    /// backups.
     pub(crate) fn recall(&mut self, point: Sequence, objects: u64) {
         if Some(point) > self.kept.unwanted {
             (self.kept.point, self.kept.objects, self.fewer) = (Some(point), objects, None);
         }
     }
 
-    /// Whether it is down for so short that nobody can say yet whether it stopped.
+    /// Returns whether the controller has been down too briefly to be considered stopped.
     pub(crate) fn is_undecided(&self, now: u64) -> bool {
         self.down.is_some_and(|since| now.saturating_sub(since) < STOPPED_MILLIS)
     }
 
-    /// Whether its objects may be gone, and nobody can say yet.
+    /// Returns whether it is still unclear if the objects are missing.
     pub(crate) fn is_unsure_of_objects(&self, now: u64) -> bool {
         let up = self.workload.map_or(now, |(_, since)| since);
         self.objects.is_none_or(|(objects, since)| match objects {
@@ -164,7 +167,8 @@ impl Memory {
         })
     }
 
-    /// Nobody knows whether it runs. After a while it may as well have fallen and come back.
+    /// Records that the controller could not be observed. After a while, it may have failed and
+    /// restarted unnoticed.
     pub(crate) fn is_unseen(&mut self, now: u64) {
         let since = *self.unseen.get_or_insert(now);
         if now.saturating_sub(since) >= STOPPED_MILLIS {
@@ -174,7 +178,8 @@ impl Memory {
         self.hold_fewer(now);
     }
 
-    /// It was away, whether that was seen or not: nobody takes away the state of one that runs.
+    /// Records a failure even if none was observed, because a running controller's internal state
+    /// cannot be deleted.
     pub(crate) const fn has_fallen(&mut self) {
         (self.away, self.kept.taken_away) = (true, false);
     }
@@ -185,7 +190,7 @@ impl Memory {
         }
     }
 
-    /// Somebody took some of its objects away, and it went on running.
+    /// Accepts a lower object count once the controller has kept running with it.
     fn accept_fewer(&mut self, now: u64) {
         if let Some((point, objects, since)) = self.fewer
             && now.saturating_sub(since) >= UNWANTED_MILLIS
@@ -194,7 +199,7 @@ impl Memory {
         }
     }
 
-    /// One more look, at a moment of a clock that never jumps.
+    /// Processes an observation and returns the current problem, if any. `now` is a monotonic time.
     pub(crate) fn look(&mut self, now: u64, seen: Seen) -> Option<Trouble> {
         let workload = match seen.replicas {
             None => Workload::Missing,
@@ -215,13 +220,13 @@ impl Memory {
         match workload {
             Workload::Missing | Workload::Unready if self.is_undecided(now) => None,
             Workload::Missing | Workload::Unready => {
-                // Whatever was done to its objects just before belongs to its fall.
+                // Attribute objects that disappeared just before the failure to the failure.
                 (self.away, self.kept.taken_away) = (true, false);
                 let is_missing = workload == Workload::Missing;
                 Some(if is_missing { Trouble::Missing } else { Trouble::Stopped })
             }
             Workload::Resting => {
-                // Who takes its objects away and then restarts it wants them gone.
+                // Deleting the objects and then restarting the controller is intentional.
                 self.away |= !self.kept.taken_away;
                 None
             }
@@ -257,7 +262,7 @@ impl Memory {
     }
 }
 
-/// Notes a state; for how long it lasted.
+/// Records a state and returns how long it has lasted.
 fn since<T: PartialEq>(known: &mut Option<(T, u64)>, now_is: T, now: u64) -> u64 {
     match known {
         Some((is, since)) if *is == now_is => now.saturating_sub(*since),
@@ -282,10 +287,11 @@ mod tests {
         Sequence::new(number)
     }
 
-    /// Seconds, replicas (desired, ready), objects, and what is said at the end.
+    /// Duration in seconds, replicas (desired, ready), objects, and the problem expected at the
+    /// end.
     type Chapter = (u64, Option<(u64, u64)>, Objects, Option<Trouble>);
 
-    /// A story in simulated time: for so many seconds this was seen; what was said at the end.
+    /// Replays a scenario in simulated time, and checks the reported problem after each step.
     fn tell(kept: Kept, story: &[Chapter]) -> Memory {
         let (mut memory, mut now) = (Memory::new(kept), 0);
         for (place, (seconds, replicas, objects, expected)) in story.iter().enumerate() {
@@ -308,18 +314,18 @@ mod tests {
      {
         tell(held(7), &[(5, UP, Held, None), (14, DOWN, Held, None)]);
         tell(held(7), &[(5, UP, Held, None), (15, DOWN, Held, Some(Trouble::Stopped))]);
-        // It wavers: each time it is ready the time begins anew.
+        // The timer resets each time the controller becomes ready.
         tell(held(7), &[(10, DOWN, Held, None), (1, UP, Held, None), (10, DOWN, Held, None)]);
         tell(held(7), &[(600, OFF, Held, None)]);
         tell(held(7), &[(14, GONE, Held, None), (1, GONE, Held, Some(Trouble::Missing))]);
-        // Deleted, and installed anew: not ready all the while.
+        // Deletion and reinstallation count as one continuous downtime.
         tell(held(7), &[(9, GONE, Held, None), (5, DOWN, Held, Some(Trouble::Stopped))]);
     }
 
     #[test]
     fn kubernetes_controller_that_is_back_without_its_objects_is_told_from_all_others() {
         let back = Some(Trouble::Empty(point(7)));
-        // Stopped, scaled down or gone, and back without them.
+        // The controller is stopped, scaled down or deleted, and returns without its objects.
         for away in [(20, DOWN), (1, OFF), (20, GONE)] {
             let (seconds, replicas) = away;
             let trouble = match replicas {
@@ -335,14 +341,14 @@ mod tests {
             ];
             tell(held(7), &story);
         }
-        // What cannot be read is not empty, however long.
+        // Unreadable objects are never considered empty.
         let unread = [(20, DOWN, Unknown, Some(Trouble::Stopped)), (600, UP, Unknown, None)];
         tell(held(7), &unread);
-        // Somebody else brings them back.
+        // Another tool recreates the objects.
         tell(held(7), &[(1, OFF, Empty, None), (3, UP, Empty, None), (60, UP, Held, None)]);
-        // There never were any.
+        // The controller never had any objects.
         tell(Kept::default(), &[(20, DOWN, Empty, Some(Trouble::Stopped)), (60, UP, Empty, None)]);
-        // The agent was away, too: it cannot know, and the newest point that it knows says.
+        // After an agent restart, the newest known backup decides.
         tell(held(7), &[(6, UP, Empty, back)]);
     }
 
@@ -350,22 +356,22 @@ mod tests {
     fn kubernetes_objects_that_were_taken_away_beside_a_running_controller_stay_away() {
         let story = [(5, UP, Held, None), (59, UP, Empty, None)];
         let memory = tell(held(7), &story);
-        // Not forgotten at once: the controller may be about to fall, too.
+        // The backup is not forgotten immediately, because the controller may be about to fail.
         assert_eq!(memory.kept(), Kept { taken_away: true, ..held(7) });
         let mut memory = tell(held(7), &[(5, UP, Held, None), (61, UP, Empty, None)]);
         let unwanted = Kept { unwanted: Some(point(7)), taken_away: true, ..Kept::default() };
         assert_eq!(memory.kept(), unwanted);
-        // The fleet has that point still. Only newer ones count.
+        // That backup still exists, but only newer ones are considered.
         memory.point_holds(0, point(7), 1);
         assert_eq!(memory.kept(), unwanted);
         memory.point_holds(0, point(8), 1);
         assert_eq!(memory.kept().point, Some(point(8)));
-        // Also by an agent that was started since.
+        // The deletion is still respected after an agent restart.
         tell(Kept { taken_away: true, ..held(7) }, &[(70, UP, Empty, None)]);
-        // Or by a restart of the controller.
+        // It is also respected after a controller restart.
         let story = [(5, UP, Held, None), (10, UP, Empty, None), (5, OFF, Empty, None)];
         tell(held(7), &[&story[..], &[(20, UP, Empty, None)]].concat());
-        // All fell together, the objects first: nobody wanted that.
+        // The objects disappeared shortly before the controller failed, so the loss was unintended.
         let story = [
             (5, UP, Held, None),
             (20, UP, Empty, None),
@@ -404,7 +410,7 @@ mod tests {
         let all = Kept { objects: 500, ..held(100) };
         let mut memory = tell(all, &[(5, UP, Held, None)]);
         memory.point_holds(5_000, point(101), 300);
-        // It fell with them, and is back without any.
+        // The controller fails with its objects and returns without any.
         for (now, replicas, objects) in
             [(6_000, UP, Held), (7_000, DOWN, Held), (80_000, DOWN, Empty), (90_000, UP, Empty)]
         {
@@ -414,7 +420,8 @@ mod tests {
         let said = memory.look(96_000, Seen { replicas: UP, objects: Empty });
         assert_eq!(said, Some(Trouble::Empty(point(100))));
 
-        // Somebody takes some away, and it goes on running: so it is wanted.
+        // Some objects are deleted and the controller keeps running, so the deletion is
+        // intentional.
         let mut memory = tell(all, &[(5, UP, Held, None)]);
         memory.point_holds(5_000, point(101), 300);
         memory.point_holds(30_000, point(102), 299);

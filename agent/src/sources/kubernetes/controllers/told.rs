@@ -1,5 +1,5 @@
-//! What people are told of controllers, as findings of the fleet. Coordinators read them: they name
-//! the controller by its label in the config, and no object (invariant K1). Pure.
+//! Builds the findings about controllers. Coordinators can read findings, so they use the
+//! controller's configured label and never name an object (invariant K1).
 
 use proto::v1;
 use proto_types::{FindingKind, Sequence, Severity};
@@ -11,7 +11,7 @@ use crate::kubernetes::finding_kinds as kinds;
 
 const TO_CLUSTER: &str = "--to-kubernetes";
 
-/// Findings about one controller that are over when its trouble is.
+/// The finding kinds that are resolved automatically when their cause is gone.
 pub(crate) const KINDS: [&FindingKind; 10] = [
     &kinds::CONTROLLER_MISSING,
     &kinds::CONTROLLER_STOPPED,
@@ -25,8 +25,8 @@ pub(crate) const KINDS: [&FindingKind; 10] = [
     &kinds::CONTROLLER_KEY_SECRET_NOT_KEPT,
 ];
 
-/// What is said of a controller that does not run, or runs without its objects. `option`: that of `restore` for one
-/// with a state of its own.
+/// Builds the finding for a controller that is down or empty. `option` is the `restore` flag for a
+/// controller with internal state.
 pub(crate) fn of_trouble(
     trouble: Trouble,
     subject: &str,
@@ -71,8 +71,8 @@ pub(crate) fn of_trouble(
     }
 }
 
-/// What an agent without notes leaves to a person. `point` holds objects that newer ones lack; none: a restore was
-/// broken off.
+/// Builds the finding for a case that an agent without persisted state leaves to the user. `point`
+/// contains objects that newer backups lack; `None` means that a restore was interrupted.
 pub(crate) fn in_doubt(
     subject: &str,
     point: Option<Sequence>,
@@ -92,13 +92,13 @@ pub(crate) fn in_doubt(
     by(option, raise(&kinds::CONTROLLER_IN_DOUBT, subject, message))
 }
 
-/// With the option of `restore` that is right for this controller.
+/// Substitutes this controller's `restore` flag in the suggested fix.
 fn by(option: Option<&str>, mut finding: v1::Finding) -> v1::Finding {
     finding.remedy = finding.remedy.replace(TO_CLUSTER, option.unwrap_or(TO_CLUSTER));
     finding
 }
 
-/// What is said of a state of its own that the agent restored by itself. A person clears it.
+/// Builds the finding for an automatic restore of internal state. A user must clear it.
 pub(crate) fn state_restored(subject: &str, unlike: usize, from: Sequence) -> v1::Finding {
     let (severity, result) = match unlike {
         0 => (Severity::Warning, "and verified that it matches".to_owned()),
@@ -111,7 +111,7 @@ pub(crate) fn state_restored(subject: &str, unlike: usize, from: Sequence) -> v1
     raise_as(&kinds::CONTROLLER_RESTORED, severity, subject, message)
 }
 
-/// What is said of a restore that the agent did by itself. A person clears it.
+/// Builds the finding for an automatic restore of objects. A user must clear it.
 pub(crate) fn restored(
     subject: &str,
     objects: usize,
@@ -130,7 +130,7 @@ pub(crate) fn restored(
     raise(&kinds::CONTROLLER_RESTORED, subject, message)
 }
 
-/// What is said of one that was broken off, and is not tried any more.
+/// Builds the finding for an interrupted restore that will not be retried.
 pub(crate) fn given_up(
     subject: &str,
     from: Sequence,
@@ -150,8 +150,8 @@ pub(crate) fn given_up(
     by(option, finding)
 }
 
-/// What is said of one that could not be done, or not whole. Its reason may name objects: a file beside the
-/// agent's keys has it.
+/// Builds the finding for a failed or partial restore. The detailed reason may name objects, so it
+/// is written to a file in the agent's state directory instead.
 pub(crate) fn not_restored(
     subject: &str,
     from: Sequence,
@@ -163,7 +163,7 @@ pub(crate) fn not_restored(
     by(option, raise(&kinds::CONTROLLER_RESTORE_FAILED, subject, message))
 }
 
-/// What is said of a weakness.
+/// Builds the finding for a resilience weakness.
 pub(crate) fn of_weakness(weakness: Weakness, subject: &str) -> v1::Finding {
     let (kind, message) = match weakness {
         Weakness::FewReplicas => (

@@ -1,6 +1,8 @@
-//! A restore that was begun and has not ended whole: objects were refused, or the agent was stopped. Its
-//! controller is not empty any more, and all the same something is missing. A small file beside the
-//! agent's keys says so, from before the first object is written until the last one is.
+//! Tracks automatic restores that were started but not completed, because objects were rejected or
+//! the agent stopped.
+//!
+//! Such a controller is no longer empty but is still missing objects. A file in the agent's state
+//! directory records the restore from before the first write until after the last.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -13,36 +15,38 @@ use crate::restore::Action;
 
 const FILE: &str = "restoring.json";
 const VERSION: u32 = 1;
-/// After so many a person has to look: with the pauses between them it is an hour.
+/// Maximum number of attempts before a user must intervene. With backoff, they take about an hour.
 const TRIES_MAX: u32 = 8;
-/// After so long, too, whatever the agent did meanwhile: people have gone on with what there was.
+/// Maximum age of a restore. After this time, users are assumed to have moved on from the partial
+/// state.
 const AGE_MAX_MILLIS: u64 = 24 * 60 * 60 * 1000;
 
-/// What is still to be restored.
+/// The progress of an unfinished restore.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
 pub(crate) struct Unfinished {
-    /// The point that has it.
+    /// The backup being restored.
     pub(super) point: Sequence,
-    /// The point that holds what was there before the first try.
+    /// The backup that contains the state before the first attempt.
     pub(super) safety: Sequence,
-    /// Objects that were not restored, by their names; none: nobody knows which they are.
+    /// Paths of the objects that were not restored, or `None` if they are unknown.
     pub(super) left: Option<BTreeSet<String>>,
-    /// Objects that were written.
+    /// Number of objects written.
     pub(super) written: usize,
     pub(super) tries: u32,
-    /// When the first try began, in milliseconds since 1970.
+    /// Start of the first attempt, in milliseconds since the Unix epoch.
     pub(super) begun_ms: u64,
 }
 
 impl Unfinished {
-    /// Whether nothing more is tried.
+    /// Returns whether the restore should be abandoned.
     pub(super) const fn is_over(&self, now_ms: u64) -> bool {
         self.tries >= TRIES_MAX || now_ms.saturating_sub(self.begun_ms) > AGE_MAX_MILLIS
     }
 
-    /// What a try does with an object. What is there belongs to whoever made it, but for what
-    /// `gives_way`; what an earlier try restored, and is gone, was taken away by somebody.
+    /// Restricts the action for an object. An existing object is overwritten only if `gives_way` is
+    /// set. An object that an earlier attempt restored is not recreated, because it was since
+    /// deleted on purpose.
     pub(super) fn narrow(&self, path: &str, action: Action, gives_way: bool) -> Action {
         let is_left = self.left.as_ref().is_none_or(|left| left.contains(path));
         match action {
@@ -57,11 +61,12 @@ impl Unfinished {
 #[serde(deny_unknown_fields)]
 struct Noted {
     version: u32,
-    /// By controller.
+    /// Keyed by controller label.
     restores: BTreeMap<String, Unfinished>,
 }
 
-/// The file. Blocking: use it off the async threads.
+/// The file that records unfinished restores. Its methods block, so do not call them on async
+/// threads.
 #[derive(Clone)]
 pub(super) struct Begun(PathBuf);
 
@@ -70,7 +75,7 @@ impl Begun {
         Self(crate::notes::place(directory, FILE, VERSION))
     }
 
-    /// All that is noted; one that cannot be read says nothing, and the points are there all the same.
+    /// Returns all records. An unreadable file is treated as empty; the backups are unaffected.
     pub(super) fn all(&self) -> BTreeMap<String, Unfinished> {
         let Ok(bytes) = std::fs::read(&self.0) else { return BTreeMap::new() };
         match serde_json::from_slice::<Noted>(&bytes) {
@@ -82,8 +87,8 @@ impl Begun {
         }
     }
 
-    /// What is noted of these controllers of a source. That of its others is forgotten: nobody is to restore them any
-    /// more.
+    /// Returns the records of the given controllers of a source. Records of the source's other
+    /// controllers are deleted, because those are no longer restored automatically.
     pub(super) fn of(
         &self,
         source: &str,
@@ -102,7 +107,7 @@ impl Begun {
         restores
     }
 
-    /// Notes what is left of a controller's restore; `None`: nothing.
+    /// Saves the progress of a controller's restore, or removes the record if `None`.
     pub(super) fn note(&self, label: &str, is: Option<&Unfinished>) -> Result<(), HomeError> {
         let mut restores = self.all();
         match is {
@@ -170,7 +175,7 @@ mod tests {
         begun.note("kubernetes/b", None).unwrap();
         let expected = BTreeMap::from([("kubernetes/a".to_owned(), unfinished(Some("x")))]);
         assert_eq!(Begun::at(directory.path()).all(), expected);
-        // The form is for ever: docs/formats.md.
+        // This format must stay stable. See `docs/formats.md`.
         let text = std::fs::read_to_string(directory.path().join(FILE)).unwrap();
         assert_eq!(
             text,

@@ -1,7 +1,7 @@
-//! What vendors document of their controllers: which objects make them up, and which of those a
-//! fresh installation has by itself. Pure.
+//! Vendor presets: the objects that make up a known controller, and those that a fresh installation
+//! creates.
 
-/// A vendor's controller in one namespace, as patterns over names of objects.
+/// The object patterns of a vendor's controller in one namespace.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Vendor {
     pub(crate) objects: Vec<String>,
@@ -10,21 +10,22 @@ pub(crate) struct Vendor {
     pub(crate) key_secret: String,
 }
 
-/// What NeuVector's chart calls the Deployment of its controllers, their pods, and the Secret with their keys.
+/// Names from NeuVector's Helm chart: the controller Deployment, its pod labels and the store
+/// Secret.
 pub(crate) const NEUVECTOR_WORKLOAD: &str = "neuvector-controller-pod";
 pub(crate) const NEUVECTOR_LABELS: &str = "app=neuvector-controller-pod";
 pub(crate) const NEUVECTOR_STORE_SECRET: &str = agent_neuvector::SECRET_NAME;
 
-/// The vendors that are known by name.
+/// Names of the supported vendors.
 pub(crate) const KNOWN: [&str; 1] = ["neuvector"];
 
-/// What is known of a vendor's controller that runs in a namespace.
+/// Returns the preset for a vendor's controller in a namespace.
 pub(crate) fn vendor(name: &str, namespace: &str) -> Option<Vendor> {
     let secret = |name: &str| format!("core/Secret/{namespace}/{name}");
     let map = |name: &str| format!("core/ConfigMap/{namespace}/{name}");
     match name {
-        // The controller makes its store secret when there is none, and its chart brings what it begins
-        // with; all else comes from people.
+        // The controller creates its store Secret if it is missing, and the chart installs the
+        // initial configuration. Users create everything else.
         "neuvector" => Some(Vendor {
             objects: vec![
                 "neuvector.com/**".to_owned(),

@@ -1,19 +1,19 @@
-//! What of a Deployment or StatefulSet tells whether it runs and how well it would survive. Pure.
+//! Extracts the health and resilience fields of a Deployment or StatefulSet.
 
 use serde_json::Value;
 
-/// A workload as the API server has it.
+/// A summary of a Deployment or StatefulSet.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Workload {
-    /// Replicas that somebody wants.
+    /// Number of desired replicas.
     pub(crate) desired: u64,
-    /// Replicas that are ready.
+    /// Number of ready replicas.
     pub(crate) ready: u64,
-    /// Whether its pods keep away from each other, or are spread over nodes.
+    /// Whether its pods have anti-affinity or topology spread constraints.
     pub(crate) spreads: bool,
-    /// Whether they have a volume that outlives them.
+    /// Whether its pods have a persistent volume.
     pub(crate) has_volume: bool,
-    /// A label selector for its pods; empty where it has none that can be written so.
+    /// The label selector for its pods. Empty if it has no `matchLabels`.
     pub(crate) selector: String,
 }
 
@@ -42,7 +42,7 @@ impl Workload {
     }
 }
 
-/// On how many nodes pods run that are not ending, and how many there are.
+/// Returns the number of nodes that run non-terminating pods, and the number of those pods.
 pub(crate) fn nodes(pods: &[Value]) -> (usize, usize) {
     let placed: Vec<&str> = pods
         .iter()

@@ -1,22 +1,23 @@
-//! Whether a name that stands in a text is that of a namespace: by what is around it, and by what the text is called.
+//! Heuristics that decide whether a name in a string refers to a namespace, based on the
+//! surrounding text and the field's key.
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 
 use super::Names;
 
-/// The label that every namespace has of its name.
+/// The label that holds every namespace's name.
 pub(super) const NAME_LABEL: &str = "kubernetes.io/metadata.name";
-/// The same label as Calico calls it.
+/// Calico's equivalent of that label.
 const CALICOS: &str = "projectcalico.org/name";
-/// What people gave namespaces before there was one by itself.
+/// The label that users commonly set before Kubernetes added the automatic one.
 pub(super) const OLD_LABEL: &str = "name";
 pub(super) const CERTIFICATE: &str = "-----BEGIN CERTIFICATE-----";
 
-/// Whether something with this name holds that of a namespace: a field, a variable, an option of a program.
+/// Returns whether a field, variable or flag with this name holds a namespace name.
 pub(super) fn is_for_namespaces(name: &str) -> bool {
     let lower = name.to_ascii_lowercase();
-    // `POD_NS`, `--ns` and `podNs`, and not `dns`.
+    // Matches `POD_NS`, `--ns` and `podNs`, but not `dns`.
     let is_short = lower.strip_suffix("ns").is_some_and(|before| {
         let (before, short) = name.split_at(before.len());
         !before.ends_with(|c: char| c.is_ascii_alphabetic())
@@ -25,20 +26,20 @@ pub(super) fn is_for_namespaces(name: &str) -> bool {
     lower.ends_with("namespace") || lower.ends_with("namespaces") || is_short
 }
 
-/// Whether a label holds the name of its namespace. Others write it with what it is a label of before it.
+/// Returns whether a label holds a namespace's name. Some tools add a prefix to the label.
 pub(super) fn is_name_label(label: &str) -> bool {
     label.ends_with(NAME_LABEL)
         || label.ends_with(CALICOS)
         || label.ends_with("namespace.labels.name")
 }
 
-/// Whether something is called the name of something else.
+/// Returns whether a key denotes the name of something other than a namespace.
 pub(super) fn is_other_name(name: &str) -> bool {
     let name = name.to_ascii_lowercase();
     name.ends_with("name") && !name.contains("namespace")
 }
 
-/// Where names stand alone in a text, in its order.
+/// Returns the whole-word occurrences of mapped names as `(offset, old, new)`, in text order.
 pub(super) fn found<'a>(text: &str, names: &'a Names) -> Vec<(usize, &'a str, &'a str)> {
     let is_of_name = |c: char| c.is_ascii_alphanumeric() || c == '-';
     let mut found = Vec::new();
@@ -54,19 +55,19 @@ pub(super) fn found<'a>(text: &str, names: &'a Names) -> Vec<(usize, &'a str, &'
     found
 }
 
-/// Whether a text is nothing but names, or patterns of them.
+/// Returns whether a string contains only names or name patterns.
 pub(super) fn is_list(text: &str) -> bool {
     let is_of_list = |c: char| c.is_ascii_alphanumeric() || " \t\n-*,;|[]\"'".contains(c);
     text.chars().all(is_of_list)
 }
 
-/// Whether a text has a certificate for addresses in such a namespace.
+/// Returns whether a string contains a PEM certificate for a Service in a mapped namespace.
 pub(super) fn is_certified(text: &str, names: &Names) -> bool {
     text.split(CERTIFICATE).skip(1).any(|rest| {
         let body = rest.split("-----").next().unwrap_or_default();
         let body: String = body.split_whitespace().collect();
         let certificate = STANDARD.decode(body).unwrap_or_default();
-        // They stand in it as they are.
+        // DNS names appear as plain text in the DER encoding.
         let certificate = String::from_utf8_lossy(&certificate);
         let is_address = |(place, from, _): &(usize, &str, &str)| {
             certificate[..*place].ends_with('.')
@@ -76,8 +77,8 @@ pub(super) fn is_certified(text: &str, names: &Names) -> bool {
     })
 }
 
-/// Whether a name between these is a namespace's, whatever the text is about: in the address of a Service or a Pod, in
-/// the name of an account, in a path of the API.
+/// Returns whether the name between `before` and `after` is definitely a namespace: in a Service or
+/// Pod DNS name, a ServiceAccount name, an API path or a flag.
 pub(super) fn is_it(before: &str, after: &str) -> bool {
     let ends = |text: &str| !text.starts_with(|c: char| c.is_ascii_alphanumeric() || c == '-');
     let is_before = |domain: &str| after.strip_prefix(domain).is_some_and(ends);
@@ -90,7 +91,8 @@ pub(super) fn is_it(before: &str, after: &str) -> bool {
         || is_option(before)
 }
 
-/// Whether a text up to a name is an option of a program, as `--watch-namespaces=one,`, and nothing else.
+/// Returns whether the text before a name is only a namespace flag, such as
+/// `--watch-namespaces=one,`.
 fn is_option(before: &str) -> bool {
     before.split_once('=').is_some_and(|(name, others)| {
         let is_one = name.starts_with('-') && !name.contains(char::is_whitespace);
@@ -98,8 +100,8 @@ fn is_option(before: &str) -> bool {
     })
 }
 
-/// Whether a text says that the label of namespaces' names has what follows: `LABEL == 'one'`, `LABEL in {'one'`,
-/// `LABEL: one`. In a selector of namespaces that may be the old label, too.
+/// Returns whether the text compares the namespace name label with what follows: `LABEL == 'one'`,
+/// `LABEL in {'one'`, `LABEL: one`. A namespace selector may also use the legacy `name` label.
 pub(super) fn is_compared(before: &str, selects_namespaces: bool) -> bool {
     let signs = ['=', '!', ':', ' ', '"', '\'', '\\'];
     let list = before.rsplit_once(['{', '(']).filter(|(_, others)| is_list(others));
@@ -111,7 +113,8 @@ pub(super) fn is_compared(before: &str, selects_namespaces: bool) -> bool {
     label.len() < before.len() && (is_name_label(label) || selects_namespaces && is_old())
 }
 
-/// Whether a name between these is a whole value, or one of a list, also in the text of a file.
+/// Returns whether the name between `before` and `after` is a whole value or list element,
+/// including inside an embedded file.
 pub(super) fn is_value(before: &str, after: &str) -> bool {
     let quotes = ['"', '\'', '\\'];
     let before = before.trim_end_matches(quotes).trim_end_matches([' ', '\t']);
@@ -124,8 +127,8 @@ pub(super) fn is_value(before: &str, after: &str) -> bool {
         && (after.is_empty() || after.starts_with([',', ']', '}', '\n', '\r', '#']))
 }
 
-/// Whether it may be: after the word in a file's or a rule's text, as the end of a short address, or before the name
-/// of something in it.
+/// Returns whether the name may be a namespace: it follows a namespace keyword, ends a short DNS
+/// name, or precedes `/NAME`.
 pub(super) fn looks_like_it(before: &str, after: &str) -> bool {
     let word = before.trim_end_matches([' ', '=', ':', '"', '\'', '[', '~', '\\']);
     let is_after_word =

@@ -1,6 +1,8 @@
-//! Objects that differ only by what the server adds to them by defaults that it did not have when the point was made:
-//! they are as the point says. Of defined kinds the definition says which there are. Of the others, which get them by
-//! an upgrade of the cluster, the server is asked what it would make of such an object.
+//! Treats objects as unchanged if they differ only by server defaults that were introduced after
+//! the backup.
+//!
+//! Defaults of custom kinds come from the CRD schema. Built-in kinds gain defaults through cluster
+//! upgrades, so the server is queried with a dry run.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -20,13 +22,13 @@ use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::{defaults, given, normal, versions};
 use crate::restore::Policy;
 
-/// Objects of a kind that the server is asked about together.
+/// Maximum number of concurrent dry runs per kind.
 const AT_ONCE: usize = 16;
-/// By which name it is asked: nothing that is there has a part in the answer.
+/// The object name used in dry runs, so that the existing object cannot affect the result.
 const OTHER_NAME: &str = "strongroom-asks";
 
-/// Looks again at what is different, with the definitions of its kinds: those that are there, or that this restore
-/// overwrites them with.
+/// Compares differing objects again with defaults applied. Uses the live CRD, or the one from the
+/// backup if this restore overwrites it.
 pub(super) async fn overlook(
     api: &Api,
     kinds: &Kinds,
@@ -74,14 +76,14 @@ pub(super) async fn overlook(
     }
 }
 
-/// The place of an object that was chosen.
+/// Returns the index of an object that was selected directly.
 fn planned(objects: &[PlannedObject], name: &ObjectName) -> Option<usize> {
     let place = objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
     (!objects[place].for_others).then_some(place)
 }
 
-/// What the server makes of an object, if it adds something. `schema`: that of its definition, where that is known, if
-/// it has defaults.
+/// Returns the object with server defaults applied, if there may be any. `schema` is `None` if no
+/// CRD is known, and `Some(None)` if the CRD has no defaults.
 async fn with_defaults(
     api: &Api,
     kind: &Kind,
@@ -97,13 +99,13 @@ async fn with_defaults(
     let says_status = wanted.get("status").is_some();
     defaults::fill(schema.as_ref()?, &mut wanted);
     if let Some(wanted) = wanted.as_object_mut().filter(|_| !says_status) {
-        // It is compared only where it is said.
+        // The status is compared only if the backup has one.
         wanted.remove("status");
     }
     Some(wanted)
 }
 
-/// What the server would make of such an object if it came now. It keeps nothing.
+/// Returns the object as the server would create it now, using a dry run.
 async fn as_new(api: &Api, kind: &Kind, object: &PlannedObject, wanted: &Value) -> Option<Value> {
     if !is_told_whole(&kind.name) {
         return None;
@@ -116,7 +118,7 @@ async fn as_new(api: &Api, kind: &Kind, object: &PlannedObject, wanted: &Value) 
     let sender = Sender { api, dry_run: true };
     let mut made = sender.create(object, kind, &other, true).await.ok()?;
     normal::normalise(&kind.name, &mut made, kind.has_status_as_content());
-    // What it was given is no default, and what is there has all that the point says.
+    // Assigned values are not defaults, and the live metadata already matches the backup.
     given::leave_open(&kind.name, &mut made);
     made["metadata"] = wanted["metadata"].clone();
     Some(made)

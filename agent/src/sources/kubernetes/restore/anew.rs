@@ -1,5 +1,7 @@
-//! An object of which a field cannot be changed: it is deleted and made anew. What it owned belongs to the new one,
-//! also where this restore has nothing else to do with it: the cluster takes the old one's name out of it.
+//! Deletes and recreates an object whose immutable field differs.
+//!
+//! The cluster removes the old owner reference from its dependents, so they are attached to the new
+//! object, even if they are not part of this restore.
 
 use std::sync::Arc;
 
@@ -20,20 +22,21 @@ use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::source::name_of;
 use crate::restore::{Action, Outcome, Policy};
 
-/// Kinds that are listed together.
+/// Number of kinds listed concurrently.
 const KINDS_AT_ONCE: usize = 8;
 
-/// An object that names an owner.
+/// An object with one of its owner references.
 #[derive(Clone)]
 pub(super) struct Owned {
     pub(super) kind: Kind,
     pub(super) name: ObjectName,
-    /// As it names it.
+    /// The owner reference.
     pub(super) owner: Value,
 }
 
 impl Work<'_> {
-    /// Deletes what is there, and makes the object. `message`: why it cannot be changed. An error is how it ended.
+    /// Deletes the live object and creates the restored one. `message` explains why it cannot be
+    /// updated. The outer `Err` is the object's final result.
     pub(super) async fn make_anew(
         &self,
         object: &PlannedObject,
@@ -93,7 +96,7 @@ impl Work<'_> {
         Ok(Ok(made))
     }
 
-    /// What was deleted to be made anew, and is refused now, comes back as it was.
+    /// Recreates the previous object after the server rejected its replacement.
     async fn put_back(
         &self,
         object: &PlannedObject,
@@ -103,7 +106,7 @@ impl Work<'_> {
         refusal: &ApiFailure,
     ) -> Done {
         let mut before: Value = serde_json::from_slice(&live.bytes).unwrap_or_default();
-        // One that is not there any more does not own it either.
+        // References to owners that no longer exist are dropped.
         let _ = self.resolve_owners(&object.name, &mut before).await;
         Done::failed(match self.send(object, kind, &mut before, &mut Vec::new(), true).await {
             Ok(made) => {
@@ -121,7 +124,8 @@ impl Work<'_> {
         })
     }
 
-    /// What an object owns, but for what it makes again, and what this restore gives its owners by itself.
+    /// Returns an object's dependents, except those that it regenerates and those whose owners this
+    /// restore sets anyway.
     async fn owned_by(&self, owner: &ObjectName, uid: &str) -> Vec<Owned> {
         let mut known = self.owned.lock().await;
         let all = match known.get(&owner.namespace) {
@@ -143,7 +147,7 @@ impl Work<'_> {
         owned.filter(|owned| !is_restored(&owned.name)).cloned().collect()
     }
 
-    /// All that names an owner. Kinds that cannot be read are passed over.
+    /// Lists all objects that have owner references. Unreadable kinds are skipped.
     async fn all_owned(&self, namespace: Option<&String>) -> Vec<Owned> {
         let kinds = self.kinds.read().await.clone();
         let kinds = kinds.listable().filter(|kind| kind.namespaced || namespace.is_none());
@@ -169,7 +173,8 @@ impl Work<'_> {
         listed.buffer_unordered(KINDS_AT_ONCE).concat().await
     }
 
-    /// Has objects name the new owner in the place of the old one. Says which do not.
+    /// Points the dependents' owner references to the new owner. Returns a message if any update
+    /// fails.
     pub(super) async fn inherit(&self, owner: &ObjectName, owned: &[Owned]) -> Option<String> {
         let uid = self.uid(owner).await.ok().flatten()?;
         let mut left = None;

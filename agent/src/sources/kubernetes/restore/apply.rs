@@ -1,4 +1,4 @@
-//! Carrying a plan out, wave by wave, and comparing the cluster with the point.
+//! Applies a Kubernetes restore plan wave by wave, and compares the cluster with the backup.
 
 use std::borrow::Cow;
 use std::collections::{BTreeMap, HashMap};
@@ -27,23 +27,25 @@ use crate::kubernetes::order::Phase;
 use crate::progress::{Phase as Shown, ProgressEvent};
 use crate::restore::{Action, ItemReport, Outcome, Policy, Report, RestoreError, Run};
 
-/// Objects of a wave that are sent at once: the more, the more of them the server's store syncs together.
+/// Maximum number of concurrent writes in a wave. Higher concurrency lets etcd batch more writes
+/// per sync.
 pub(super) const AT_ONCE: usize = 128;
-/// The same in KiB of their content, since each may have 1.5 MiB and is in memory several times.
+/// Maximum total size of concurrent writes, in KiB. An object can be 1.5 MiB and is held in memory
+/// several times.
 const AT_ONCE_KIB: u32 = 16 << 10;
-/// A definition is served within seconds.
+/// Timeout for a new CRD to be served, which normally takes seconds.
 const SERVED_DEADLINE: Duration = Duration::from_secs(60);
 const PAUSE: Duration = Duration::from_millis(100);
 
-/// What became of a plan that was carried out.
+/// The results of applying a plan.
 pub(super) struct Applied {
-    /// By the places of its objects.
+    /// Keyed by the object's index in the plan.
     done: BTreeMap<usize, Done>,
-    /// With those that came with definitions.
+    /// The served kinds, including those of restored CRDs.
     kinds: Kinds,
 }
 
-/// Carries a plan out, or with `dry_run` lets the server try each object and keep nothing.
+/// Applies a plan. With `dry_run`, the server validates each object and persists nothing.
 pub(super) async fn apply(
     plan: &KubePlan,
     policy: Policy,
@@ -74,7 +76,8 @@ pub(super) async fn apply(
             begun = Some(work.take_up().await);
         }
         if *phase == Phase::Guards && missing.is_none() {
-            // What guards the API may refuse it, as long as its own programs do not run.
+            // Finish deferred writes first, because an admission webhook may reject requests while
+            // its backend is not running.
             missing = Some(work.settle(&mut done).await);
         }
         let mut wave = stream::iter(places.iter().copied())
@@ -113,7 +116,7 @@ pub(super) async fn apply(
 }
 
 impl Applied {
-    /// The report. `compared`: how many objects were read again.
+    /// Builds the report. `compared` is the number of objects that were read back.
     pub(super) fn report(mut self, plan: &KubePlan, compared: u64) -> Report {
         let waves = plan.wave_of_each();
         let mut report = Report { compared, ..Report::default() };
@@ -138,7 +141,7 @@ impl Applied {
     }
 }
 
-/// What else helps where objects did not come back.
+/// Returns troubleshooting advice for objects that were not restored.
 fn advice(report: &Report, waiting: &[String]) -> Vec<String> {
     let mut advice = Vec::new();
     if !waiting.is_empty() {
@@ -161,19 +164,20 @@ fn advice(report: &Report, waiting: &[String]) -> Vec<String> {
     advice
 }
 
-/// How one object ended.
+/// The result of restoring one object.
 pub(super) struct Done {
     pub(super) outcome: Outcome,
     pub(super) note: String,
-    /// What it should be now.
+    /// The expected content after the write.
     pub(super) expected: Option<(Kind, Arc<Zeroizing<Vec<u8>>>)>,
-    /// The UIDs of owners that it was written with.
+    /// The owner UIDs that the object was written with.
     pub(super) owners: Vec<String>,
-    /// What it was written without, as owners, and why, for people.
+    /// Human-readable notes on parts that were omitted, such as owner references.
     pub(super) lacks: Vec<String>,
     /// See [`PlannedObject::is_unfinished`].
     pub(super) is_unfinished: bool,
-    /// Whether it guards others, all or in part, and is not there until they are.
+    /// Whether the object's admission settings, or the whole object, are postponed until the
+    /// objects that they affect exist.
     pub(super) waits: bool,
 }
 
@@ -201,19 +205,20 @@ pub(super) struct Work<'a> {
     pub(super) plan: &'a KubePlan,
     pub(super) policy: Policy,
     pub(super) dry_run: bool,
-    /// Grows when definitions are restored.
+    /// The served kinds, updated when CRDs are restored.
     pub(super) kinds: RwLock<Kinds>,
-    /// Of objects that were made or asked for; none: it is not there.
+    /// UIDs of objects that were created or looked up. `None` means that the object does not exist.
     pub(super) uids: RwLock<HashMap<ObjectName, Option<String>>>,
     room_kib: Semaphore,
-    /// Since when Services wait for a range of addresses that this restore made.
+    /// The time since which Services have waited for a ServiceCIDR that this restore created.
     pub(super) ranges_since: OnceLock<Instant>,
-    /// What names an owner, by the namespace that it was looked for in.
+    /// Cached objects with owner references, by the namespace searched.
     pub(super) owned: Mutex<HashMap<Option<String>, Arc<Vec<Owned>>>>,
 }
 
 impl Work<'_> {
-    /// What could not be done object by object, once all are there that could be made. Returns what is not.
+    /// Performs the deferred steps once all possible objects exist. Returns the objects that are
+    /// still missing.
     async fn settle(&self, done: &mut BTreeMap<usize, Done>) -> Missing<'_> {
         if self.dry_run {
             return Missing::after(self, done).await;
@@ -231,7 +236,7 @@ impl Work<'_> {
                 let made = Done::new(Outcome::Created, "");
                 return Done { is_unfinished: !self.dry_run, ..made };
             }
-            // It is there: what it guards comes first.
+            // Defer the update until the objects that its admission settings affect are restored.
             Action::Overwrite if !self.dry_run && guards::has_more(object) => {
                 let later = Done::new(Outcome::Overwritten, "");
                 return Done { is_unfinished: true, ..later };
@@ -242,7 +247,7 @@ impl Work<'_> {
             }
             Action::Unchanged => {
                 let mut done = Done::new(Outcome::Unchanged, "");
-                // A restore was cut off before it had that.
+                // An earlier restore was interrupted before these steps.
                 if let (true, Some(kind)) = (object.lacks_status, &object.kind) {
                     self.write_status(object, kind, None, &mut done).await;
                 }
@@ -259,7 +264,7 @@ impl Work<'_> {
 
     pub(super) async fn write(&self, object: &PlannedObject) -> Done {
         let kib = u32::try_from(object.bytes.len() >> 10).unwrap_or(u32::MAX);
-        // It is never closed.
+        // The semaphore is never closed, so this cannot fail.
         let _room = self.room_kib.acquire_many(kib.clamp(1, AT_ONCE_KIB)).await;
         let kind = match &object.kind {
             Some(kind) => kind.clone(),
@@ -287,7 +292,7 @@ impl Work<'_> {
         });
         let lacks: Vec<String> = lacks.collect();
         let add_status = |value: &mut Value| {
-            // Where it has no door of its own it is a field like others.
+            // Without a status subresource, the status is an ordinary field.
             if let (false, Some(status)) = (kind.has_status, &object.status) {
                 value["status"] = serde_json::from_slice(status).unwrap_or_default();
             }
@@ -327,7 +332,7 @@ impl Work<'_> {
                 let mut value = whole.unwrap_or(value);
                 normal::normalise(&kind.name, &mut value, false);
                 let bytes = normal::encode(&value);
-                // Nearly always as planned, which then is in memory once.
+                // The bytes almost always equal the planned ones, so share that allocation.
                 let is_as_planned = bytes == *object.bytes;
                 let bytes = if is_as_planned { object.bytes.clone() } else { Arc::new(bytes) };
                 let expected = Some((kind.clone(), bytes));
@@ -340,7 +345,7 @@ impl Work<'_> {
                         there = None;
                     }
                 }
-                // One that is not whole yet is known by them.
+                // An unfinished object keeps the field manager that identifies it.
                 if !self.dry_run && !is_unfinished {
                     self.give_back(object, &kind, there, &mut done).await;
                 }
@@ -365,7 +370,7 @@ impl Work<'_> {
         }
     }
 
-    /// Gives the fields of an object that was written to those whose they were.
+    /// Returns ownership of a written object's fields to their original managers.
     async fn give_back(
         &self,
         object: &PlannedObject,
@@ -386,8 +391,8 @@ impl Work<'_> {
         }
     }
 
-    /// Writes the status that the point keeps of an object that is there, if it has a door of its own. Whether it
-    /// was tried.
+    /// Writes the backed-up status through the status subresource, if the kind has one. Returns
+    /// whether a write was attempted.
     async fn write_status(
         &self,
         object: &PlannedObject,
@@ -407,7 +412,7 @@ impl Work<'_> {
         true
     }
 
-    /// Waits until the server serves the kinds that these definitions bring.
+    /// Waits until the server serves the kinds of these CRDs.
     async fn wait_until_served(&self, places: &[usize]) {
         let waited = places.iter().map(|place| &self.plan.objects[*place]);
         if !waited.into_iter().any(|object| object.action.writes()) {
@@ -431,8 +436,8 @@ impl Work<'_> {
     }
 }
 
-/// Reads everything again that was written, and compares it with what it should be.
-/// What cannot be read is told with its object: the report of what was written is never lost.
+/// Reads back all written and unchanged objects and compares them with the expected content. A read
+/// failure is recorded for its object, so the report of the writes is never lost.
 pub(super) async fn compare(plan: &KubePlan, applied: &mut Applied) -> u64 {
     let Applied { done, kinds } = applied;
     let mut places = Vec::new();

@@ -1,5 +1,7 @@
-//! Volumes that are in use, or wait for a claim: those that are there keep what they have come to be, and one whose claim
-//! is left out does not come either, since the next claim of that name would get it.
+//! Restore rules for bound or reserved PersistentVolumes.
+//!
+//! Existing volumes keep the settings that they have acquired. A volume whose PVC is skipped is
+//! also skipped, because the next PVC of that name would bind to it.
 
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
@@ -18,7 +20,8 @@ use crate::restore::{Action, contents};
 
 const LEFT: &str = "its PVC is skipped, and the next PVC with that name would bind to it";
 
-/// Has an object take over what the one that is there keeps. What is known of that afterwards.
+/// Copies the live object's lasting volume settings into the planned object, and returns the
+/// updated observation.
 pub(super) fn keep(object: &mut PlannedObject, mut seen: Seen, include: &Patterns) -> Seen {
     let kind = &object.name.kind;
     let Some(live) = seen.live.as_ref().filter(|_| volume::lasts(kind)) else { return seen };
@@ -34,7 +37,7 @@ pub(super) fn keep(object: &mut PlannedObject, mut seen: Seen, include: &Pattern
     seen
 }
 
-/// The claim that a volume is for.
+/// Returns the PVC that a PersistentVolume is bound to.
 fn claim(volume: &PlannedObject) -> Option<ObjectName> {
     volume.name.kind.is("", "PersistentVolume").then_some(())?;
     let value: Value = serde_json::from_slice(&volume.bytes).ok()?;
@@ -46,7 +49,8 @@ fn claim(volume: &PlannedObject) -> Option<ObjectName> {
     })
 }
 
-/// Leaves out volumes whose claims are, or would be if they were chosen, too. `pods`: those of the point.
+/// Skips volumes whose PVCs are skipped, or would be if they were selected. `pods` are the Pods in
+/// the backup.
 pub(super) async fn leave_out(
     point: &OpenedPoint,
     options: &KubeOptions,
@@ -69,7 +73,7 @@ pub(super) async fn leave_out(
         }
         false
     });
-    // Those that were not chosen.
+    // Check the PVCs that were not selected.
     let mut unread = HashMap::new();
     for (item_place, item) in point.manifest().items.iter().enumerate() {
         let of_source = options.choice.is_of_source(item);

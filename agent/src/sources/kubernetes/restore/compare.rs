@@ -1,5 +1,7 @@
-//! What the cluster holds at the places of objects: single ones are asked for, many of a kind are
-//! listed. Only what differs is kept: most objects of a large cluster are as they should be.
+//! Compares planned objects with the live cluster.
+//!
+//! A few objects of a kind are fetched individually; many are listed. Only differing objects are
+//! kept in memory, because most objects in a large cluster match.
 
 use std::collections::{BTreeMap, HashMap, HashSet};
 use std::sync::OnceLock;
@@ -17,24 +19,25 @@ use crate::kubernetes::list::{Listed, Lister, Which};
 use crate::kubernetes::source::name_of;
 use crate::kubernetes::{given, managers, normal, runs};
 
-/// More objects of a kind than this are listed instead of asked for one by one.
+/// Maximum number of objects of a kind to fetch individually. Larger sets are listed.
 const SINGLE_MAX: usize = 20;
 const AT_ONCE: usize = 8;
-/// Kinds that are looked at together: while one page is read, the server makes another.
+/// Number of kinds compared concurrently, so that the server prepares one page while another is
+/// parsed.
 const KINDS_AT_ONCE: usize = 4;
-/// Fields of a difference that are named.
+/// Maximum number of differing fields to name.
 const FIELDS_MAX: usize = 5;
 
-/// An object as it is in the cluster.
+/// A live object in the cluster.
 #[derive(Debug, Clone)]
 pub(super) struct Live {
-    /// Its normal form, without a status that has a door of its own.
+    /// The normalized object, without the status if that is a subresource.
     pub(super) bytes: Zeroizing<Vec<u8>>,
-    /// The same with what a point keeps beside that: its status, and who owns its fields.
+    /// The normalized object plus the status and field managers that a backup would store.
     pub(super) whole: Option<Zeroizing<Vec<u8>>>,
-    /// Who owns its fields, as a point keeps it.
+    /// The field managers, as a backup would store them.
     pub(super) managers: Option<Value>,
-    /// Its version, to tell whether somebody changed it meanwhile.
+    /// The resource version, used to detect concurrent changes.
     pub(super) version: String,
     pub(super) uid: String,
 }
@@ -51,12 +54,12 @@ impl Live {
         Self { bytes: normal::encode(&object), whole: None, managers, version, uid }
     }
 
-    /// As a point keeps it.
+    /// Returns the object as a backup would store it.
     pub(super) fn kept(&self) -> &Zeroizing<Vec<u8>> {
         self.whole.as_ref().unwrap_or(&self.bytes)
     }
 
-    /// The fields in which it is not what an object is to be, by name.
+    /// Returns the paths of the fields that differ from the planned object.
     pub(super) fn differing(&self, object: &PlannedObject) -> Vec<String> {
         let there = self.value();
         let wanted = object.with_defaults.as_ref().unwrap_or(&object.bytes);
@@ -67,8 +70,8 @@ impl Live {
         if is_status { vec!["status".to_owned()] } else { fields }
     }
 
-    /// Whether this is as another normal form says, but for who owns it: the cluster takes that out of an object
-    /// whose owner is deleted alone.
+    /// Returns whether this equals another normalized object, ignoring owner references. The
+    /// cluster removes those when an owner is deleted without cascading.
     pub(super) fn is_but_for_owners(&self, other: &[u8]) -> bool {
         let without_owners = |bytes: &[u8]| {
             let mut value: Value = serde_json::from_slice(bytes).unwrap_or_default();
@@ -79,30 +82,30 @@ impl Live {
         *self.bytes == *other || without_owners(&self.bytes) == without_owners(other)
     }
 
-    /// Its normal form.
+    /// Returns the normalized object as JSON.
     pub(super) fn value(&self) -> Value {
         serde_json::from_slice(&self.bytes).unwrap_or_default()
     }
 }
 
-/// What is at the place of an object.
+/// The observed state of one planned object.
 #[derive(Debug, Clone)]
 pub(super) struct Seen {
     pub(super) found: Found,
-    /// What is there, if it is something else.
+    /// The live object, if it differs.
     pub(super) live: Option<Live>,
     pub(super) uid: Option<String>,
-    /// The UIDs that it names as those of its owners.
+    /// The UIDs in its owner references.
     pub(super) owner_uids: Vec<String>,
     /// See [`given::is_released`].
     pub(super) is_released: bool,
-    /// Whether it says nothing of itself.
+    /// Whether it has no status.
     pub(super) lacks_status: bool,
     /// See [`managers::are_owed`].
     pub(super) is_owed: bool,
     /// See [`managers::are_unfinished`].
     pub(super) is_unfinished: bool,
-    /// Of one that is being deleted: what keeps it from ending.
+    /// For a terminating object, the reasons why its deletion is blocked.
     pub(super) waits_for: Vec<String>,
 }
 
@@ -169,8 +172,8 @@ impl Seen {
     }
 }
 
-/// What the cluster says of an object that does not end: its finalizers, and of a namespace the conditions that its
-/// controller has set.
+/// Returns the reasons why a deletion is blocked: the object's finalizers and, for a namespace, its
+/// conditions.
 fn waits_for(object: &Value) -> Vec<String> {
     let conditions = object["status"]["conditions"].as_array().into_iter().flatten();
     let conditions = conditions.filter(|condition| {
@@ -183,7 +186,7 @@ fn waits_for(object: &Value) -> Vec<String> {
     said.chain(finalizers.map(|name| format!("waiting for the finalizer {name}"))).collect()
 }
 
-/// The UIDs that an object names as those of its owners, sorted.
+/// Returns the sorted UIDs of an object's owner references.
 pub(super) fn owner_uids(object: &Value) -> Vec<String> {
     let owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
     let mut uids: Vec<String> =
@@ -192,11 +195,11 @@ pub(super) fn owner_uids(object: &Value) -> Vec<String> {
     uids
 }
 
-/// What is known of one place, or why nothing is.
+/// The result of observing one object.
 pub(super) type Look = Result<Seen, ApiFailure>;
 
-/// Looks at the places of these objects; the answers are in their order. One kind that cannot be read
-/// says nothing of the others; of a server that does not answer nothing more is asked.
+/// Observes the objects and returns the results in the same order. An unreadable kind does not
+/// affect other kinds, but no more requests are sent once the server is unreachable.
 pub(super) async fn observe(api: &Api, objects: &[PlannedObject]) -> Vec<Look> {
     let mut groups: BTreeMap<String, (&Kind, Vec<usize>)> = BTreeMap::new();
     for (place, object) in objects.iter().enumerate() {
@@ -216,7 +219,8 @@ pub(super) async fn observe(api: &Api, objects: &[PlannedObject]) -> Vec<Look> {
     looks
 }
 
-/// Looks at objects of one kind. `silent`: why the server cannot be asked at all, once that is so.
+/// Observes the objects of one kind. `silent` is set to the failure once the server is found to be
+/// unreachable.
 async fn look(
     api: &Api,
     kind: &Kind,
@@ -282,7 +286,7 @@ async fn listed(
         })
         .await;
     match read {
-        // The namespace, or the kind, is not there.
+        // The namespace or the kind does not exist.
         Ok(_) | Err(ApiFailure::NotFound) => Ok(found),
         Err(failure) => Err(failure),
     }

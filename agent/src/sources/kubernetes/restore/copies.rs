@@ -1,5 +1,6 @@
-//! Objects that become a copy in another namespace, and what does not move with them and is told: what may be its
-//! name or only a word like it, and the rights and guards of the whole cluster, which stay those of the first one.
+//! Restores objects as copies in another namespace, and reports what does not follow them:
+//! ambiguous namespace references, and cluster-scoped RBAC and admission objects, which still refer
+//! to the original.
 
 use std::collections::BTreeMap;
 
@@ -15,22 +16,24 @@ use crate::kubernetes::{decide, moved};
 use crate::opened::OpenedPoint;
 use crate::restore::contents;
 
-/// Fields that are named of one object.
+/// Maximum number of fields to name per object.
 const FIELDS_MAX: usize = 5;
 
-/// Namespaces that become others.
+/// A mapping from old to new namespace names.
 type Names = BTreeMap<String, String>;
 
-/// How objects name namespaces that become others.
+/// Applies a namespace mapping to objects.
 pub(super) struct Moves<'a> {
-    /// All of them, for what is in one.
+    /// The full mapping, used for objects in a mapped namespace.
     names: &'a Names,
-    /// Those that are still there beside their copies: what is not in one goes on naming them.
+    /// The mapped namespaces that still exist. Objects outside the mapped namespaces keep referring
+    /// to them.
     stay: Names,
 }
 
 impl<'a> Moves<'a> {
-    /// Looks which namespaces are still there. In another cluster none of that name is the point's.
+    /// Checks which original namespaces still exist. In another cluster, a namespace with the same
+    /// name is not the original.
     pub(super) async fn find(
         api: &Api,
         names: &'a Names,
@@ -45,7 +48,8 @@ impl<'a> Moves<'a> {
         Ok(Self { names, stay })
     }
 
-    /// Moves an object. Returns its name in the target, and what did not move, for people.
+    /// Maps an object. Returns its name in the target, and human-readable notes on references that
+    /// were not mapped.
     pub(super) fn apply(&self, name: &ObjectName, object: &mut Value) -> (ObjectName, Vec<String>) {
         let to = decide::mapped(name, self.names);
         if to != *name {
@@ -68,7 +72,8 @@ impl<'a> Moves<'a> {
         (to, left)
     }
 
-    /// Refuses a namespace of which nothing is moved: what was to become a copy would be restored where it was.
+    /// Rejects a mapping that affects no selected object. The intended copy would otherwise be
+    /// restored to its original namespace.
     pub(super) fn check(
         &self,
         point: &OpenedPoint,
@@ -78,7 +83,7 @@ impl<'a> Moves<'a> {
             name.namespace.as_ref() == Some(from)
                 || name.kind.is("", "Namespace") && name.name == *from
         };
-        // What is in none may be chosen alone, for what it names.
+        // Cluster-scoped objects may be selected alone, to map the namespaces that they refer to.
         let are_in_none = objects.iter().all(|o| o.name.namespace.is_none() && !o.is_copy());
         let items = || point.manifest().items.iter();
         let is_moved = |from: &&String| match are_in_none {
@@ -94,7 +99,8 @@ impl<'a> Moves<'a> {
     }
 }
 
-/// Whether a namespace is there to stay. One that may not be read is: what names it is left as it is.
+/// Returns whether a namespace exists and is not terminating. An unreadable namespace is assumed to
+/// exist, so references to it are left unchanged.
 pub(super) async fn is_there(api: &Api, namespace: &str) -> Result<bool, ApiFailure> {
     let asked = Asked { verb: "get", resource: format!("namespaces ({namespace})") };
     let get = || Request::new("/api/v1/namespaces").get(namespace, &GetParams::default());
@@ -106,7 +112,7 @@ pub(super) async fn is_there(api: &Api, namespace: &str) -> Result<bool, ApiFail
     }
 }
 
-/// Whether a binding of the whole cluster is there. One that may not be read is.
+/// Returns whether a ClusterRoleBinding exists. An unreadable one is assumed to exist.
 async fn is_bound(api: &Api, binding: &str) -> bool {
     let resource = "clusterrolebindings.rbac.authorization.k8s.io".to_owned();
     let url = "/apis/rbac.authorization.k8s.io/v1/clusterrolebindings";
@@ -115,7 +121,8 @@ async fn is_bound(api: &Api, binding: &str) -> bool {
     found != Err(ApiFailure::NotFound)
 }
 
-/// Tells of fields that may still name a namespace that was moved, and of those that may have named none.
+/// Formats notes on fields that may still refer to a mapped namespace, or may have been mapped by
+/// mistake.
 fn still_named(told: &Told) -> Vec<String> {
     let lines = [
         ("these fields may still refer to the original namespace:", &told.left),
@@ -133,8 +140,9 @@ fn still_named(told: &Told) -> Vec<String> {
     lines.map(line).collect()
 }
 
-/// Tells, with each account that is copied, of the rights that only the first one has, and with others of those that
-/// they have in the whole cluster and nobody chose.
+/// Adds a note to each ServiceAccount that lacks a ClusterRoleBinding from the backup, either
+/// because the binding refers only to the original account, or because it is missing and not
+/// selected.
 pub(super) async fn name_rights(
     api: &Api,
     point: &OpenedPoint,

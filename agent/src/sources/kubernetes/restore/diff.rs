@@ -1,5 +1,5 @@
-//! What a restore would change, to be read by a person: the lines of each object that differ. The
-//! values of Secrets, and of objects that are kept among the keys, are never shown.
+//! Renders line diffs of the objects that a restore would change. The values of Secrets, and of
+//! objects stored in the key bundle, are never shown.
 
 use serde_json::Value;
 use sha2::{Digest, Sha256};
@@ -9,7 +9,7 @@ use super::super::told::SHOWN;
 use super::plan::{KubePlan, PlannedObject};
 use crate::restore::{Action, Difference};
 
-/// Describes every object of the plan that is not as it was.
+/// Describes every planned object that differs from the backup.
 pub(super) fn diff(plan: &KubePlan) -> Vec<Difference> {
     let differs = |object: &&PlannedObject| object.action != Action::Unchanged;
     plan.objects.iter().filter(differs).map(describe).collect()
@@ -40,8 +40,8 @@ fn describe(object: &PlannedObject) -> Difference {
     }
 }
 
-/// Puts a mark in the place of each value but those of fields that are `shown`, so that equal ones are
-/// equal and nothing else is told.
+/// Replaces each value, except in the `shown` fields, with a placeholder that reveals only whether
+/// two values are equal.
 fn hide_values(object: &mut Value, shown: &[&str]) {
     if let Some(annotations) = object.pointer_mut("/metadata/annotations") {
         hide(annotations);
@@ -57,7 +57,8 @@ fn hide(value: &mut Value) {
     }
 }
 
-/// Salted by the process, so that a printed mark cannot be looked up in a table of passwords.
+/// Returns the placeholder for a value. The hash has a per-process salt, so it cannot be looked up
+/// in a password table.
 fn mark(value: &Value) -> String {
     use std::hash::{BuildHasher, RandomState};
     use std::sync::OnceLock;
@@ -77,7 +78,7 @@ mod tests {
 
     #[test]
     fn kubernetes_diff_hides_the_values_of_secrets() {
-        // Copies of the whole object: plain, and packed by a tool.
+        // These annotations hold copies of the whole object, in plain and compressed form.
         let secret = |password: &str| {
             json!({"kind": "Secret", "metadata": {"name": "s", "labels": {"app": "a"}, "annotations": {
                 "kubectl.kubernetes.io/last-applied-configuration": "{\"data\":\"aHVudGVyMg==\"}",
@@ -94,7 +95,7 @@ mod tests {
             (&left["type"], &left["metadata"]["labels"]["app"]),
             (&"Opaque".into(), &"a".into())
         );
-        // Of a kind that is kept among the keys nobody knows where its secrets are.
+        // In a custom kind stored in the key bundle, any field may be secret.
         let mut custom = json!({"kind": "Vault", "token": "aHVudGVyMg==", "type": "aHVudGVyMg==",
             "spec": {"deep": {"er": "c2FtZQ=="}}, "list": ["c2FtZQ=="]});
         hide_values(&mut custom, &SHOWN[..3]);

@@ -1,5 +1,5 @@
-//! While a restore writes, fields belong to it. Afterwards they belong to whom they belonged, or to nobody, so
-//! that whoever applies them goes on as before.
+//! Returns field ownership to the original field managers after a restore, so that later applies
+//! behave as before.
 
 use std::time::Duration;
 
@@ -16,8 +16,8 @@ use crate::kubernetes::name::ObjectName;
 const PAUSE: Duration = Duration::from_millis(20);
 
 impl Sender<'_> {
-    /// Gives the fields of an object to the owners that are `wanted`. `there`: the object, or its metadata, as the
-    /// server answered last; else it is looked at first.
+    /// Sets an object's field managers to `wanted`. `there` is the latest server response for the
+    /// object or its metadata. If it is `None`, the object is fetched first.
     pub(super) async fn give_back(
         &self,
         name: &ObjectName,
@@ -48,7 +48,7 @@ impl Sender<'_> {
             };
             tries += 1;
             match self.api.ask::<Value>(&asked, request).await {
-                // Its controller wrote meanwhile.
+                // The object's controller updated it in the meantime.
                 Err(ApiFailure::Conflict(_)) if tries <= CONFLICTS_MAX => {
                     tokio::time::sleep(PAUSE).await;
                 }

@@ -1,6 +1,8 @@
-//! What guards the API comes back when what it would refuse is there, and not before: a point may hold what is
-//! older than its guards. What guards others beside being something itself, as a namespace with its rules for
-//! pods, is made without that first.
+//! Restores admission controls only after the objects that they could reject, because a backup may
+//! contain objects that predate them.
+//!
+//! Objects that carry admission settings in addition to their main purpose, such as a Namespace
+//! with Pod Security labels, are first created without those settings.
 
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
@@ -22,37 +24,38 @@ use crate::kubernetes::order::{self, Phase};
 use crate::kubernetes::source::name_of;
 use crate::restore::{Action, Outcome};
 
-/// Of namespaces: which pods they let in, and what these get.
+/// Namespace labels and annotations that restrict or mutate Pods.
 const OF_NAMESPACES: [&str; 2] =
     ["pod-security.kubernetes.io/enforce", "scheduler.alpha.kubernetes.io/"];
-/// Of classes: that whoever names none gets this one.
+/// Annotations that make a class the default.
 const OF_CLASSES: [&str; 3] = [
     "storageclass.kubernetes.io/is-default-class",
     "storageclass.beta.kubernetes.io/is-default-class",
     "ingressclass.kubernetes.io/is-default-class",
 ];
 
-/// Labels and annotations of a kind by which its objects guard others; none: they do not.
+/// Returns the label and annotation prefixes that hold a kind's admission settings, or `None` if it
+/// has no such settings.
 fn marks(kind: &KindName) -> Option<&'static [&'static str]> {
     match (kind.group.as_str(), kind.kind.as_str()) {
         ("", "Namespace") => Some(&OF_NAMESPACES),
         ("storage.k8s.io", "StorageClass") | ("networking.k8s.io", "IngressClass") => {
             Some(&OF_CLASSES)
         }
-        // It has a field for it.
+        // A PriorityClass uses the `globalDefault` field instead.
         ("scheduling.k8s.io", "PriorityClass") => Some(&[]),
         _ => None,
     }
 }
 
-/// Leaves of an object what is made first. All of it, if that is more.
+/// Removes an object's admission settings. Returns the complete object if any were removed.
 pub(super) fn leave_first(kind: &KindName, object: &mut Value) -> Option<Value> {
     marks(kind)?;
     let whole = object.clone();
     take_out(kind, object).then_some(whole)
 }
 
-/// Whether an object has more of what changes or refuses others than the one that is there.
+/// Returns whether the planned object has admission settings that the live object lacks.
 pub(super) fn has_more(object: &PlannedObject) -> bool {
     let kind = &object.name.kind;
     let wanted = marks(kind).and_then(|_| serde_json::from_slice::<Value>(&object.bytes).ok());
@@ -63,7 +66,7 @@ pub(super) fn has_more(object: &PlannedObject) -> bool {
     })
 }
 
-/// What of an object changes or refuses others.
+/// Returns an object's admission settings.
 fn marked<'a>(kind: &KindName, object: &'a Value) -> Vec<(&'a str, &'a Value)> {
     let Some(marks) = marks(kind) else { return Vec::new() };
     let is_default = marks.is_empty() && object["globalDefault"] == true;
@@ -73,7 +76,7 @@ fn marked<'a>(kind: &KindName, object: &'a Value) -> Vec<(&'a str, &'a Value)> {
     all.filter(|(key, _)| marks.iter().any(|mark| key.starts_with(mark))).chain(default).collect()
 }
 
-/// Takes that out. Whether there was any.
+/// Removes an object's admission settings and returns whether it had any.
 fn take_out(kind: &KindName, object: &mut Value) -> bool {
     let Some(marks) = marks(kind) else { return false };
     if marks.is_empty() {
@@ -96,7 +99,7 @@ fn take_out(kind: &KindName, object: &mut Value) -> bool {
     is_less
 }
 
-/// Whether an object that is there is what a restore made first of this one.
+/// Returns whether the live object is the partial form of `wanted` that a restore creates first.
 pub(super) fn is_first_of(kind: &KindName, there: &Value, wanted: &Value) -> bool {
     let (mut there, mut wanted) = (there.clone(), wanted.clone());
     if kind.is("apiextensions.k8s.io", "CustomResourceDefinition") {
@@ -106,38 +109,38 @@ pub(super) fn is_first_of(kind: &KindName, there: &Value, wanted: &Value) -> boo
     take_out(kind, &mut wanted) && there == wanted
 }
 
-/// Which objects a guard may refuse or change.
+/// The objects that an admission control may reject or mutate.
 #[derive(Debug, PartialEq)]
 enum Guarded {
     None,
     All,
-    /// Those in a namespace, of these core kinds; none: of any.
+    /// Objects of the given core kinds in a namespace. An empty list matches all kinds.
     In(String, &'static [&'static str]),
-    /// Those of one kind.
+    /// Objects of one kind.
     Of(KindName),
     Ruled(Vec<Rules>),
 }
 
-/// An object that a guard may be asked about.
+/// An object to test against an admission control's scope.
 #[derive(Clone, Copy)]
 struct Asked<'a> {
     name: &'a ObjectName,
-    /// Of its kind, where that is served.
+    /// The resource name of its kind, if the kind is served.
     plural: Option<&'a str>,
-    /// Of its namespace, where they are known.
+    /// The labels of its namespace, if known.
     labels: Option<&'a BTreeMap<String, String>>,
 }
 
-/// As webhooks and policies say it.
+/// The match rules of a webhook or admission policy.
 #[derive(Debug, PartialEq)]
 struct Rules {
-    /// Groups and resources.
+    /// API groups and resources.
     rules: Vec<(Vec<String>, Vec<String>)>,
     namespaces: Option<Selector>,
 }
 
 impl Rules {
-    /// `field`: where the rules are.
+    /// Parses the rules in `field`.
     fn of(value: &Value, field: &str) -> Self {
         let texts = |value: &Value| -> Vec<String> {
             let texts = value.as_array().into_iter().flatten().filter_map(Value::as_str);
@@ -172,7 +175,7 @@ impl Rules {
 }
 
 impl Guarded {
-    /// `policy`: finds one by its name.
+    /// Returns the scope of an admission control. `policy` looks up an admission policy by name.
     fn by(name: &ObjectName, guard: &Value, policy: impl Fn(&str) -> Option<Value>) -> Self {
         let namespace = name.namespace.clone();
         match (name.kind.group.as_str(), name.kind.kind.as_str()) {
@@ -180,7 +183,8 @@ impl Guarded {
             ("", "LimitRange") => {
                 Self::In(namespace.unwrap_or_default(), &["Pod", "PersistentVolumeClaim"])
             }
-            // Without them nobody answers for a group, or anything goes.
+            // APIServices and CRDs never wait, because without them a group is not served or not
+            // validated.
             ("apiregistration.k8s.io" | "apiextensions.k8s.io", _) => Self::None,
             ("storage.k8s.io", _) => Self::Of(KindName::new("", "PersistentVolumeClaim")),
             ("networking.k8s.io", _) => Self::Of(KindName::new("networking.k8s.io", "Ingress")),
@@ -226,7 +230,8 @@ fn is_in(name: &ObjectName, namespaces: &HashSet<&str>) -> bool {
     name.namespace.as_deref().is_some_and(|namespace| namespaces.contains(namespace))
 }
 
-/// The objects of a kind that are there and not being deleted; `None`: nobody knows.
+/// Lists the objects of a kind that exist and are not terminating. Returns `None` if the list
+/// fails.
 async fn living(api: &Api, kinds: &Kinds, kind: &KindName) -> Option<HashSet<ObjectName>> {
     let kind = kinds.get(kind)?;
     let mut there = HashSet::new();
@@ -243,12 +248,12 @@ fn is_guard(name: &ObjectName) -> bool {
     order::phase(&name.kind, false) == Phase::Guards
 }
 
-/// What should be there before its guards, and is not.
+/// The objects that should exist before their admission controls, but do not.
 pub(super) struct Missing<'a> {
     plan: &'a KubePlan,
     kinds: Kinds,
     failed: Vec<&'a ObjectName>,
-    /// What the point has, and nobody wanted restored yet.
+    /// Objects in the backup that were not selected and are missing from the cluster.
     left_out: Vec<&'a ObjectName>,
 }
 
@@ -266,7 +271,7 @@ impl<'a> Missing<'a> {
             (has_failed && object.action != Action::Conflict).then_some(&object.name)
         };
         let mut failed: Vec<&ObjectName> = done.iter().filter_map(has_failed).collect();
-        // What is in a namespace that is being deleted is there no longer than that.
+        // Objects in a terminating namespace are about to be deleted with it.
         let namespaces = failed.iter().copied().filter(|name| name.kind.is("", "Namespace"));
         let ending: HashSet<&str> = namespaces.map(|name| name.name.as_str()).collect();
         let within = plan.objects.iter().map(|object| &object.name);
@@ -275,7 +280,8 @@ impl<'a> Missing<'a> {
         Self { plan, kinds, failed, left_out: Vec::new() }
     }
 
-    /// Looks whether what is left out this time is there: another restore may bring it.
+    /// Checks which unselected objects are missing from the cluster. A later restore may still
+    /// create them.
     async fn look(&mut self, api: &Api) {
         let (plan, kinds) = (self.plan, &self.kinds);
         if plan.left_out.is_empty() {
@@ -338,7 +344,7 @@ impl<'a> Missing<'a> {
         guarded.includes(Asked { name, plural, labels: labels.as_ref() })
     }
 
-    /// Why a guard has to wait, for people.
+    /// Returns the human-readable reason for postponing an admission control, if there is one.
     pub(super) fn keeps(&self, guard: &PlannedObject) -> Option<String> {
         if self.failed.is_empty() && self.left_out.is_empty() {
             return None;
@@ -351,7 +357,7 @@ impl<'a> Missing<'a> {
 }
 
 impl PlannedObject {
-    /// Its name in the point.
+    /// Returns the object's path in the backup, before namespace mapping.
     pub(super) fn kept_as(&self) -> String {
         let (mut name, from) = (self.name.clone(), self.copied_from.clone());
         match (&mut name.namespace, from) {
@@ -364,7 +370,7 @@ impl PlannedObject {
 }
 
 impl Done {
-    /// A guard that was asked for and is not made yet, and why.
+    /// Creates the result for a selected admission control that was postponed.
     pub(super) fn waiting(why: &str) -> Self {
         let note = format!(
             "postponed because {why}; run the restore again, or restore this object alone with --include"
@@ -372,13 +378,13 @@ impl Done {
         Self { waits: true, ..Self::failed(note) }
     }
 
-    /// The same of what is there without the part that guards others.
+    /// Records that an object exists but its admission settings are postponed.
     fn waits_in_part(&mut self, object: &PlannedObject, why: &str) {
         self.waits = true;
         if !object.for_others {
             return self.lacks_part(why);
         }
-        // It was made for what is in it, and that is there.
+        // The object was created only for its contents, so omitting the settings is not a failure.
         self.lacks.push(format!("its admission settings are postponed because {why}"));
         if let Some((kind, bytes)) = &mut self.expected {
             let mut first = serde_json::from_slice(bytes).unwrap_or_default();
@@ -396,7 +402,8 @@ impl Done {
 }
 
 impl Work<'_> {
-    /// Gives what was made without a part that guards others that part, unless it has to wait.
+    /// Adds the admission settings to objects that were created without them, unless they must
+    /// still be postponed.
     pub(super) async fn finish(&self, missing: &Missing<'_>, done: &mut BTreeMap<usize, Done>) {
         let unfinished = done.iter().filter(|(_, result)| result.is_unfinished);
         let places: Vec<usize> = unfinished.map(|(place, _)| *place).collect();

@@ -1,6 +1,8 @@
-//! An object where nothing is. Some rules hold only for what is new, and some defaults are given only to that: an
-//! object that was changed into what it is may be refused as a whole. It comes back as it came to be: made, and
-//! then changed.
+//! Creates objects that do not exist.
+//!
+//! Some validation rules and defaults apply only on creation, so an object that reached its state
+//! through updates may be rejected or altered when created in one step. Such an object is created
+//! and then updated.
 
 use std::borrow::Cow;
 
@@ -17,12 +19,12 @@ use crate::kubernetes::managers::{self, UNFINISHED};
 use crate::kubernetes::name::KindName;
 use crate::kubernetes::{given, normal};
 
-/// The door by which a pod gets containers for debugging: nobody makes it with them.
+/// The Pod field for debug containers. It can be set only through its subresource, not on creation.
 const DEBUGGED: &str = "ephemeralContainers";
 
 impl Sender<'_> {
-    /// Makes an object. What was made in its place meanwhile, as the first account of a new namespace is, stays,
-    /// with what this one says.
+    /// Creates an object. If it was created concurrently, like the default ServiceAccount of a new
+    /// namespace, the restored fields are applied to it.
     pub(super) async fn make(
         &self,
         object: &PlannedObject,
@@ -38,11 +40,12 @@ impl Sender<'_> {
         if self.dry_run || is_whole && !is_told_whole(&kind.name) {
             return Ok(made);
         }
-        // What cannot be changed either is found by the comparison.
+        // If the update fails, the comparison reports the difference.
         Ok(self.complete(object, kind, value, made.clone()).await.unwrap_or(made))
     }
 
-    /// Makes as much of an object as the server takes of a new one. Whether that is all of it.
+    /// Creates as much of the object as the server accepts on creation. Also returns whether that
+    /// was all of it.
     async fn begin(
         &self,
         object: &PlannedObject,
@@ -57,7 +60,8 @@ impl Sender<'_> {
                 Ok(made) => return Ok((made, refusal.is_none())),
                 Err(ApiFailure::Invalid(words)) => {
                     let is_less = leave_for_later(&kind.name, first.to_mut(), &words);
-                    // What is refused at last may be what was left.
+                    // Report the first rejection, because later ones may be caused by the removed
+                    // fields.
                     let refused = refusal.get_or_insert(words);
                     if !is_less {
                         return Err(ApiFailure::Invalid(refused.clone()));
@@ -68,7 +72,7 @@ impl Sender<'_> {
         }
     }
 
-    /// Changes what was just made to what it was, where it is not.
+    /// Updates a newly created object to match the backup.
     async fn complete(
         &self,
         object: &PlannedObject,
@@ -94,15 +98,15 @@ impl Sender<'_> {
         self.replace(&object.name, kind, value, there).await
     }
 
-    /// Whether the server would take an object anew that is still there: it looks at all of it before it finds
-    /// that its name is taken.
+    /// Checks with a dry run whether an existing object could be recreated. The server validates
+    /// the object before it detects the name conflict.
     pub(super) async fn would_make(
         &self,
         object: &PlannedObject,
         kind: &Kind,
         value: &Value,
     ) -> Result<(), ApiFailure> {
-        // What the one that is there was given is free when that is gone.
+        // Values assigned to the existing object become free once it is deleted.
         let mut value = value.clone();
         given::leave_open(&kind.name, &mut value);
         match self.begin(object, kind, &value, true).await {
@@ -138,13 +142,14 @@ impl Sender<'_> {
     }
 }
 
-/// Whether the answer to who makes such an object is all of it: of most of a cluster's bytes nothing is decided by
-/// defaults.
+/// Returns whether to request the full object in the create response. Secrets and ConfigMaps, which
+/// hold most of a cluster's bytes, are not affected by defaults.
 pub(super) fn is_told_whole(kind: &KindName) -> bool {
     !kind.is("", "Secret") && !kind.is("", "ConfigMap")
 }
 
-/// Takes out of an object what the server refuses only where it is new, by its words. Whether there was any.
+/// Removes the fields that the error message shows to be rejected only on creation. Returns whether
+/// any were removed.
 fn leave_for_later(kind: &KindName, object: &mut Value, words: &str) -> bool {
     if is_denied(words) {
         return false;
@@ -154,7 +159,7 @@ fn leave_for_later(kind: &KindName, object: &mut Value, words: &str) -> bool {
         places.iter().any(|place| words.contains(place))
     };
     let mut is_less = false;
-    // As long as the server remembers the one that was deleted for it, or that one is still there.
+    // This occurs while the old PriorityClass still exists or is still cached by the server.
     let itself = object["metadata"]["name"].as_str().unwrap_or_default();
     if words.contains(&format!("PriorityClass {itself} is already marked as default")) {
         is_less |= object.as_object_mut().is_some_and(|o| o.remove("globalDefault").is_some());
@@ -172,7 +177,8 @@ fn leave_for_later(kind: &KindName, object: &mut Value, words: &str) -> bool {
     is_less
 }
 
-/// Whether a webhook or a policy of the cluster says no, and not the API server's own rules.
+/// Returns whether an admission webhook or policy, rather than built-in validation, rejected the
+/// request.
 pub(super) fn is_denied(words: &str) -> bool {
     ["denied the request", "denied request"].iter().any(|denied| words.contains(denied))
 }
@@ -194,7 +200,7 @@ mod tests {
         assert!(leave_for_later(&ingress, &mut first, refused));
         assert_eq!(first, with(json!({"mine": "1"})));
         assert!(!leave_for_later(&ingress, &mut first, refused), "nothing is left to leave out");
-        // What the cluster's people forbid is not got round.
+        // Admission denials are never bypassed.
         let denied = format!("admission webhook \"w\" denied the request: {refused}");
         let mut first = whole.clone();
         assert!(!leave_for_later(&ingress, &mut first, &denied));

@@ -1,4 +1,5 @@
-//! Namespaces that are neither there nor in the point, as where its policy chose objects alone.
+//! Creates namespaces that are in neither the cluster nor the backup, for example because the
+//! backup policy selected only their objects.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -13,8 +14,8 @@ use crate::kubernetes::name::{KindName, ObjectName};
 use crate::kubernetes::normal;
 use crate::opened::OpenedPoint;
 
-/// Adds one with nothing but its name for each that objects are to be made in. What the point has, and somebody left
-/// out, is not made.
+/// Adds a bare Namespace to the plan for each missing namespace that objects are restored into. A
+/// namespace that is in the backup but was excluded is not created.
 pub(super) async fn add_missing(
     api: &Api,
     point: &OpenedPoint,
@@ -43,7 +44,7 @@ pub(super) async fn add_missing(
         }
         let like = objects.iter().find(|object| object.name.namespace.as_ref() == Some(&namespace));
         let Some(like) = like.cloned() else { continue };
-        // Each has this label by itself.
+        // The server adds this label to every namespace.
         let metadata =
             json!({"name": namespace, "labels": {"kubernetes.io/metadata.name": namespace}});
         let value = json!({"apiVersion": "v1", "kind": "Namespace", "metadata": metadata});

@@ -1,5 +1,5 @@
-//! What chosen objects name in the whole cluster, and do not run without: a pod waits for ever for a class that is
-//! gone, and a binding to a role that is gone gives no rights.
+//! Finds the cluster-scoped objects that selected objects depend on. A Pod waits forever for a
+//! missing class, and a binding to a missing role grants nothing.
 
 use std::collections::HashSet;
 
@@ -11,7 +11,7 @@ use super::plan::{Chosen, PlannedObject};
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::opened::OpenedPoint;
 
-/// Fields that name a class wherever they stand, and what they name.
+/// Fields that reference a class at any depth, with the class's group and kind.
 const CLASSES: [(&str, &str, &str); 5] = [
     ("ingressClassName", "networking.k8s.io", "IngressClass"),
     ("priorityClassName", "scheduling.k8s.io", "PriorityClass"),
@@ -21,7 +21,8 @@ const CLASSES: [(&str, &str, &str); 5] = [
 ];
 const ROLE: &str = "roleRef";
 
-/// Classes and roles of the point that chosen objects name: made where they are missing.
+/// Returns the classes and ClusterRoles in the backup that selected objects reference. They are
+/// created if they are missing.
 pub(super) fn needed(
     point: &OpenedPoint,
     options: &KubeOptions,
@@ -31,7 +32,7 @@ pub(super) fn needed(
         return Vec::new();
     }
     let mut named = HashSet::new();
-    // Most objects name none, and need not be read for it.
+    // Most objects reference none, so skip parsing them.
     let may_name = |bytes: &[u8]| {
         let text = std::str::from_utf8(bytes).unwrap_or_default();
         text.contains("ClassName\":") || text.contains("\"roleRef\":")
@@ -55,7 +56,8 @@ pub(super) fn needed(
     if named.is_empty() { Vec::new() } else { items.filter_map(needed).collect() }
 }
 
-/// The classes and roles that an object names, at any depth: operators have pods within their own kinds.
+/// Collects the classes and ClusterRoles that an object references at any depth, because custom
+/// resources can embed Pod templates.
 fn names(value: &Value, found: &mut HashSet<ObjectName>) {
     let mut add = |group: &str, kind: &str, name: &Value| {
         let name = name.as_str().filter(|name| !name.is_empty());

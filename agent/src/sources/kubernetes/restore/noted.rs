@@ -1,5 +1,5 @@
-//! What an object has that is deleted to be made anew, noted in the cluster until the new one has it: a restore that is
-//! cut off in between is ended by the next. The notes are Leases, which no point has.
+//! Records an object's dependents in the cluster while the object is deleted and recreated, so that
+//! the next restore can finish an interrupted one. The records are Leases, which are not backed up.
 
 use std::collections::BTreeMap;
 
@@ -17,27 +17,27 @@ use crate::kubernetes::kinds::Kinds;
 use crate::kubernetes::name::ObjectName;
 use crate::restore::Action;
 
-/// Their label, and the annotation that has what is noted.
+/// The label on these Leases, and the annotation that holds the record.
 const NOTE: &str = "strongroom-anew";
-/// So many objects are in a note: its annotations have 256 KiB together.
+/// Maximum number of objects per record. An object's annotations are limited to 256 KiB in total.
 const OBJECTS_MAX: usize = 300;
 const LEASES: &str = "/apis/coordination.k8s.io/v1";
-/// Where notes are of what is in no namespace.
+/// The namespace for records of cluster-scoped objects.
 const SYSTEM: &str = "kube-system";
 
-/// What an object had.
+/// The dependents of an object that is being recreated.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
 struct Note {
-    /// Its name, and its UID.
+    /// The object's path, followed by its UID.
     owner: String,
     uid: String,
-    /// What it had made, with the UIDs: the new one makes it again.
+    /// Paths and UIDs of the objects that it generated. The new object generates them again.
     made: Vec<(String, String)>,
-    /// What else it owned, and how that named it.
+    /// Paths of its other dependents, with their owner references.
     owned: Vec<(String, Value)>,
 }
 
-/// A note that is there.
+/// A record together with the Lease that stores it.
 #[derive(Debug, Clone, PartialEq)]
 pub(super) struct Noted {
     namespace: String,
@@ -69,7 +69,8 @@ fn notes(owner: &ObjectName, uid: &str, made: &[Made], owned: &[Owned]) -> Vec<N
 }
 
 impl Noted {
-    /// Reads a Lease. Whoever may write one may not have a restore touch what is elsewhere, or is none of the owner's.
+    /// Parses and validates a Lease. Permission to write Leases must not let a user make a restore
+    /// touch objects in other namespaces, or objects unrelated to the owner.
     fn read(lease: &Value) -> Option<Self> {
         let metadata = &lease["metadata"];
         let text = |field: &str| metadata[field].as_str().map(str::to_owned);
@@ -113,7 +114,7 @@ impl Noted {
     }
 }
 
-/// Whether an object is still without another owner that takes care of it.
+/// Returns whether no other controller has adopted the object.
 fn is_left(object: &Value, uid: &str) -> bool {
     let mut owners = object["metadata"]["ownerReferences"].as_array().into_iter().flatten();
     !owners.any(|owner| owner["controller"] == true && owner["uid"] != uid)
@@ -124,7 +125,8 @@ fn asked(verb: &'static str) -> Asked {
 }
 
 impl Sender<'_> {
-    /// Notes what an object has that is about to be deleted. Without the right to it, it is not noted.
+    /// Records the dependents of an object that is about to be deleted. If that fails, for example
+    /// for lack of permission, only a warning is logged.
     pub(super) async fn note(
         &self,
         owner: &ObjectName,
@@ -134,7 +136,7 @@ impl Sender<'_> {
     ) -> Vec<Noted> {
         let notes = notes(owner, uid, made, owned);
         for noted in &notes {
-            // One of a restore that did not come to delete it is older.
+            // Remove a stale record from a restore that stopped before the deletion.
             self.forget(std::slice::from_ref(noted)).await;
             let (url, body) = (noted.url(), noted.lease().to_string().into_bytes());
             let create = || Request::new(url.clone()).create(&PostParams::default(), body.clone());
@@ -145,7 +147,7 @@ impl Sender<'_> {
         notes
     }
 
-    /// Takes notes away again.
+    /// Deletes records.
     pub(super) async fn forget(&self, notes: &[Noted]) {
         for noted in notes {
             let url = noted.url();
@@ -168,8 +170,9 @@ impl Sender<'_> {
 }
 
 impl Work<'_> {
-    /// Goes on where restores were cut off that made objects of this plan anew: what the old ones had made goes before
-    /// the new ones come, if the server will take these.
+    /// Resumes interrupted recreations of objects in this plan. The objects that the old owner
+    /// generated are deleted before the new owner is created, provided that the server would accept
+    /// it.
     pub(super) async fn take_up(&self) -> Vec<Noted> {
         let mut all = self.sender.noted().await;
         all.retain(|noted| self.restored(&noted.owner).is_some());
@@ -184,12 +187,12 @@ impl Work<'_> {
         all
     }
 
-    /// Gives the new ones what the old ones had owned. What cannot be given stays noted.
+    /// Attaches the old objects' dependents to the new objects. A record is kept if that fails.
     pub(super) async fn hand_over(&self, all: Vec<Noted>, done: &mut BTreeMap<usize, Done>) {
         let kinds = self.kinds.read().await.clone();
         for noted in all {
             let Ok(Some(uid)) = self.uid(&noted.owner).await else { continue };
-            // Else it was cut off before the old one was deleted.
+            // An unchanged UID means that the restore was interrupted before the deletion.
             if uid != noted.note.uid {
                 let mut left = self.take_away_left(&noted, &kinds).await;
                 left = self.inherit(&noted.owner, &noted.owned(&kinds)).await.or(left);
@@ -205,14 +208,14 @@ impl Work<'_> {
         }
     }
 
-    /// An object of the plan that is there at the end, as the point has it.
+    /// Returns the planned object if it will match the backup after the restore.
     fn restored(&self, name: &ObjectName) -> Option<&PlannedObject> {
         let place = self.plan.objects.binary_search_by(|object| object.name.cmp(name)).ok()?;
         let object = &self.plan.objects[place];
         (object.action.writes() || object.action == Action::Unchanged).then_some(object)
     }
 
-    /// Whether an object is there, or the server says that it would take it.
+    /// Returns whether the object exists or a dry run shows that it can be created.
     async fn would_come(&self, object: &PlannedObject, kinds: &Kinds) -> bool {
         if object.uid.is_some() {
             return true;
@@ -223,7 +226,8 @@ impl Work<'_> {
         self.sender.would_make(object, &kind, &value).await.is_ok()
     }
 
-    /// Deletes what an object had made that is gone, but for what another one has adopted. Says what stays.
+    /// Deletes the objects that a deleted owner generated, unless another controller has adopted
+    /// them. Returns a message if any remain.
     async fn take_away_left(&self, noted: &Noted, kinds: &Kinds) -> Option<String> {
         let mut made = Vec::new();
         for (path, uid) in &noted.note.made {
@@ -286,7 +290,7 @@ mod tests {
             lease["metadata"]["namespace"] = json!("other");
             assert_eq!(Noted::read(&lease), None);
         }
-        // Whoever may write Leases may not have anything else deleted, or given to others.
+        // A forged Lease must not cause other objects to be deleted or reassigned.
         for (made, owned) in [
             (json!([["core/Pod/shop/p", "u"]]), json!([])),
             (json!([["apps/ReplicaSet/other/r", "u"]]), json!([])),

@@ -1,5 +1,5 @@
-//! The rights by which a restore works. A point may hold lesser ones, as those of an agent that only backed up: a
-//! restore of these would end itself half-way.
+//! Protects the RBAC permissions that the restore itself uses. A backup may contain narrower ones,
+//! such as those of a backup-only agent, and restoring them would make the restore fail partway.
 
 use std::collections::HashSet;
 
@@ -15,10 +15,10 @@ use crate::restore::Action;
 
 const GROUP: &str = "rbac.authorization.k8s.io";
 const BINDINGS: [&str; 2] = ["ClusterRoleBinding", "RoleBinding"];
-/// Everybody is in these, and the API server gives them what they need.
+/// Groups that contain all users or all ServiceAccounts. The API server manages their permissions.
 const OF_ALL: [&str; 2] = ["system:authenticated", "system:serviceaccounts"];
 
-/// Leaves out what would take rights from the account that restores.
+/// Skips objects whose restore would remove permissions from the restoring account.
 pub(super) async fn leave_out(api: &Api, kinds: &Kinds, objects: &mut [PlannedObject]) {
     let may_take = |object: &PlannedObject| {
         let is_changed = matches!(object.action, Action::Overwrite | Action::Conflict);
@@ -27,7 +27,7 @@ pub(super) async fn leave_out(api: &Api, kinds: &Kinds, objects: &mut [PlannedOb
     if !objects.iter().any(may_take) {
         return;
     }
-    // Older servers do not say who somebody is.
+    // Older servers do not support `SelfSubjectReview`.
     let Some(account) = Account::ask(api).await else { return };
     let own = account.rights(api, kinds).await;
     for object in objects.iter_mut().filter(|object| may_take(object)) {
@@ -41,7 +41,7 @@ pub(super) async fn leave_out(api: &Api, kinds: &Kinds, objects: &mut [PlannedOb
     }
 }
 
-/// As whom the API server knows this program.
+/// The identity under which this process is authenticated.
 struct Account {
     name: String,
     groups: Vec<String>,
@@ -69,7 +69,8 @@ impl Account {
         }
     }
 
-    /// The bindings that name it, and their roles. What may not be listed gives it nothing that is known.
+    /// Returns the bindings that refer to this identity, and their roles. Bindings that cannot be
+    /// listed are ignored.
     async fn rights(&self, api: &Api, kinds: &Kinds) -> HashSet<ObjectName> {
         let mut rights = HashSet::new();
         for kind in BINDINGS.iter().filter_map(|kind| kinds.get(&KindName::new(GROUP, kind))) {
@@ -98,7 +99,7 @@ impl Account {
         rights
     }
 
-    /// Whether a binding names it.
+    /// Returns whether a binding has this identity as a subject.
     fn is_in(&self, binding: &Value) -> bool {
         let is_it = |subject: &Value| {
             let text = |field: &str| subject[field].as_str().unwrap_or_default();
@@ -115,7 +116,8 @@ impl Account {
         binding["subjects"].as_array().into_iter().flatten().any(is_it)
     }
 
-    /// Whether it has less by a role, or a binding that names it, when that is `wanted` instead of what is there.
+    /// Returns whether replacing the live role or binding with `wanted` would remove permissions
+    /// from this identity.
     fn loses(&self, there: &Value, wanted: &Value) -> bool {
         if there["roleRef"].is_object() {
             return !self.is_in(wanted) || there["roleRef"] != wanted["roleRef"];

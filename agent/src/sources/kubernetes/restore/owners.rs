@@ -1,5 +1,5 @@
-//! Owners: what is restored names them by the UIDs that they have in the target, and those that come later
-//! are named when they are there.
+//! Resolves owner references to the UIDs in the target cluster. References to owners that are
+//! restored later are added once those exist.
 
 use std::collections::{BTreeMap, HashMap};
 
@@ -16,8 +16,8 @@ use crate::kubernetes::order::owners;
 use crate::restore::{Action, Outcome};
 
 impl Work<'_> {
-    /// Whether an object is as the point says, and names something that is gone: an owner that was made anew,
-    /// so that the cluster would take it for an orphan and delete it, or the claim that a volume was for.
+    /// Returns whether an otherwise unchanged object refers to a deleted object: a recreated owner,
+    /// which would get it garbage-collected, or a volume's former PVC.
     pub(super) async fn is_stale(&self, object: &PlannedObject) -> bool {
         if object.is_released || object.owners.is_empty() {
             return object.is_released;
@@ -27,7 +27,7 @@ impl Work<'_> {
         owner_uids(&value).iter().any(|uid| !object.owner_uids.contains(uid))
     }
 
-    /// Writes such an object, so that it names what is there now.
+    /// Rewrites such an object so that it refers to the current objects.
     pub(super) async fn renew(&self, object: &PlannedObject) -> Done {
         let kind = match &object.kind {
             Some(kind) => Some(kind.clone()),
@@ -61,7 +61,8 @@ impl Work<'_> {
         done
     }
 
-    /// What was made before its owners, or while one of them was made anew, names them as they are now.
+    /// Updates the owner references of objects that were created before their owners, or whose
+    /// owners were recreated.
     pub(super) async fn name_owners(&self, done: &mut BTreeMap<usize, Done>) {
         let owned = |(place, _): &(&usize, &Done)| !self.plan.objects[**place].owners.is_empty();
         let renewed = stream::iter(done.iter().filter(owned))
@@ -74,7 +75,7 @@ impl Work<'_> {
         done.extend(renewed.into_iter().flatten());
     }
 
-    /// How an object ended, if it has to name other owners than it did.
+    /// Updates an object's owner references if necessary, and returns its new result.
     async fn named(&self, object: &PlannedObject, result: &Done) -> Option<Done> {
         if result.outcome == Outcome::Unchanged && result.expected.is_none() {
             return if self.is_stale(object).await { Some(self.renew(object).await) } else { None };
@@ -86,7 +87,7 @@ impl Work<'_> {
             return None;
         }
         let named = if result.owners.is_empty() {
-            // An apply of ours adds them, whatever others wrote into it meanwhile.
+            // A server-side apply adds the references without disturbing concurrent changes.
             let uid = self.uid(&object.name).await.ok().flatten();
             let again = PlannedObject { action: Action::Create, live: None, uid, ..object.clone() };
             self.write(&again).await
@@ -103,7 +104,8 @@ impl Work<'_> {
         Some(Done { outcome, note, is_unfinished: result.is_unfinished, ..named })
     }
 
-    /// Whether a restore that is only tried would make this owner, named as [`Self::resolve_owners`] does.
+    /// Returns whether a dry run would create this owner, which is named as in
+    /// [`Self::resolve_owners`].
     pub(super) fn is_coming(&self, object: &PlannedObject, owner: &str) -> bool {
         let is_it = |name: &&ObjectName| format!("{}/{}", name.kind.kind, name.name) == owner;
         object.owners.iter().filter(is_it).any(|name| {
@@ -112,8 +114,8 @@ impl Work<'_> {
         })
     }
 
-    /// Gives references to owners the UIDs of this cluster; returns the owners that are not there, and those
-    /// that cannot be read with the reason.
+    /// Sets owner references to the UIDs in this cluster. Returns the dropped owners, with the
+    /// error for those that could not be read.
     pub(super) async fn resolve_owners(
         &self,
         name: &ObjectName,

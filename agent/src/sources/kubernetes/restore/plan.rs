@@ -1,4 +1,4 @@
-//! What a restore will do, object by object, decided before anything is touched (invariant P1).
+//! Plans a Kubernetes restore, object by object, before anything is changed (invariant P1).
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -23,76 +23,76 @@ use crate::kubernetes::{CLUSTER_ITEM, ending, given, made, managers, normal, vol
 use crate::opened::OpenedPoint;
 use crate::restore::{Action, LeftOut, Planned, contents};
 
-/// An object of the point, and what is done with it.
+/// An object from the backup with its planned action.
 #[derive(Debug, Clone)]
 pub(crate) struct PlannedObject {
-    /// Its name in the target: `group/Kind/namespace/name`.
+    /// The object's path in the target: `group/Kind/namespace/name`.
     pub(crate) path: String,
-    /// What is done.
     pub(crate) action: Action,
-    /// Why.
+    /// Human-readable reason for the action.
     pub(super) reason: String,
     pub(super) name: ObjectName,
-    /// Its normal form, without status, as it will be in the target.
+    /// The normalized object as it will be in the target, without its status.
     pub(super) bytes: Arc<Zeroizing<Vec<u8>>>,
-    /// The status that the point keeps, if it is restored.
+    /// The backed-up status, if it is restored.
     pub(super) status: Option<Arc<Zeroizing<Vec<u8>>>>,
-    /// Whether the point keeps one, restored or not.
+    /// Whether the backup has a status, regardless of whether it is restored.
     pub(super) is_with_status: bool,
-    /// Whether what is there says nothing of itself.
+    /// Whether the live object has no status.
     pub(super) lacks_status: bool,
-    /// The namespace that it was in, where it is made in another one.
+    /// The original namespace, if the object is restored to another one.
     pub(super) copied_from: Option<String>,
-    /// Who owned its fields, where the point says that.
+    /// The backed-up `managedFields`, if any.
     pub(super) managers: Option<Arc<Value>>,
-    /// Whether fields of what is there belong to a restore that was cut off, or did not give them back.
+    /// Whether an earlier restore still owns fields of the live object.
     pub(super) is_owed: bool,
-    /// Whether a restore made it without what guards others, which comes at the end.
+    /// Whether a restore created the object without its admission settings, which are added at the
+    /// end.
     pub(super) is_unfinished: bool,
-    /// The version it was kept in, as `apiVersion` has it.
+    /// The `apiVersion` in the backup.
     pub(super) version: String,
     /// See [`order::owners`].
     pub(super) owners: Vec<ObjectName>,
-    /// Its kind in the version that is used; none until its definition is restored.
+    /// The kind in the version used for the restore. `None` until its CRD is restored.
     pub(super) kind: Option<Kind>,
-    /// What the server makes of it, where that is looked at.
+    /// The object with server defaults applied, if those were computed.
     pub(super) with_defaults: Option<Arc<Zeroizing<Vec<u8>>>>,
-    /// What is there now, if it is different.
+    /// The live object, if it differs.
     pub(super) live: Option<Live>,
-    /// The UID of what is there now.
+    /// The UID of the live object.
     pub(super) uid: Option<String>,
-    /// The UIDs that this names as those of its owners.
+    /// The UIDs in the live object's owner references.
     pub(super) owner_uids: Vec<String>,
     /// See [`given::is_released`].
     pub(super) is_released: bool,
-    /// What was changed on its way, for people.
+    /// A human-readable note on how the object was adapted.
     pub(super) remark: &'static str,
-    /// What did not move with it into another namespace, for people.
+    /// Human-readable notes on references and settings that were not carried over.
     pub(super) left_behind: Vec<String>,
-    /// Whether nobody chose it: it is a namespace or a volume that chosen objects need, and made only where it
-    /// is missing.
+    /// Whether the object is included only as a dependency, such as a namespace or volume. It is
+    /// created only if it is missing.
     pub(super) for_others: bool,
-    /// Whether the point keeps it among the keys.
+    /// Whether the object is stored in the key bundle.
     pub(super) key: bool,
-    /// Whether it was being deleted when the point was made, or would have gone with what was.
+    /// Whether the object was being deleted, directly or by cascade, at the time of the backup.
     pub(super) was_ending: bool,
-    /// Whether it could be restored, and is not.
+    /// Whether the object is skipped although it could be restored.
     pub(super) is_left: bool,
-    /// Whether it is the Secret of a token that the cluster makes anew.
+    /// Whether this is a token Secret that the cluster regenerates.
     pub(super) token_anew: bool,
-    /// By what name the storage has the snapshot of a volume.
+    /// The storage system's handle for a volume snapshot.
     pub(super) snapshot_handle: Option<String>,
 }
 
-/// Everything that a restore into a cluster will do.
+/// The plan of a Kubernetes restore.
 pub(crate) struct KubePlan {
-    /// By name.
+    /// Sorted by name.
     pub(crate) objects: Vec<PlannedObject>,
     /// The target's name in its kubeconfig.
     pub(super) cluster: String,
-    /// What the point has and this does not restore, as guards have to know.
+    /// Objects in the backup that are not restored. Admission controls may have to wait for them.
     pub(super) left_out: Vec<ObjectName>,
-    /// Definitions of chosen objects that nobody chose, and that are as the point has them.
+    /// Unselected CRDs of selected objects that already match the backup.
     pub(super) definitions: HashSet<ObjectName>,
     pub(super) waves: Vec<(Phase, Vec<usize>)>,
     pub(super) api: Api,
@@ -100,13 +100,13 @@ pub(crate) struct KubePlan {
 }
 
 impl KubePlan {
-    /// The lines of the plan, each with the place of its wave.
+    /// Returns the planned items with their wave indexes.
     pub(super) fn planned(&self) -> impl Iterator<Item = Planned<'_>> {
         let waves = self.wave_of_each();
         self.objects.iter().zip(waves).map(|(object, wave)| object.planned(wave))
     }
 
-    /// In which wave each object is.
+    /// Returns the wave index of each object.
     pub(super) fn wave_of_each(&self) -> Vec<usize> {
         let mut waves = vec![0; self.objects.len()];
         for (wave, (_, places)) in self.waves.iter().enumerate() {
@@ -115,14 +115,14 @@ impl KubePlan {
         waves
     }
 
-    /// What is there and becomes what it was.
+    /// Returns the objects that will be overwritten.
     pub(super) fn overwritten(&self) -> impl Iterator<Item = &PlannedObject> {
         self.objects.iter().filter(|object| object.action == Action::Overwrite)
     }
 }
 
-/// Looks at the cluster and decides what to do with every chosen object. Changes nothing.
-/// Conflicts are part of the plan.
+/// Inspects the cluster and plans an action for every selected object. Changes nothing. Conflicts
+/// are recorded in the plan.
 pub(super) async fn plan(
     point: &OpenedPoint,
     options: &KubeOptions,
@@ -239,7 +239,8 @@ pub(super) async fn plan(
             && is_released
             && object.robbed_claim(live).is_none()
         {
-            // Nobody asked for what it was like, only that its claim gets it.
+            // The volume is only a dependency, so keep its live content and only free it for its
+            // PVC.
             (object.action, object.bytes) = (Action::Unchanged, Arc::new(live.bytes.clone()));
         }
         object.live = live;
@@ -276,7 +277,8 @@ pub(super) async fn plan(
     };
     let left_out = left_out(point, options, &objects);
     let definitions = objects.iter().filter(is_as_kept).map(|object| object.name.clone()).collect();
-    // Nobody asked for these where they are there, but for a volume that waits for a claim that is gone.
+    // Drop dependencies that already exist, except a volume that is still reserved for a deleted
+    // PVC.
     let claimed = volumes::claimed(&objects);
     objects.retain(|object| {
         let is_waiting = object.is_released && object.action == Action::Unchanged;
@@ -290,7 +292,7 @@ pub(super) async fn plan(
 }
 
 impl PlannedObject {
-    /// What everybody else knows of it.
+    /// Returns the target-independent view of this object.
     fn planned(&self, wave: usize) -> Planned<'_> {
         let left_out = if self.was_ending { LeftOut::Ending } else { LeftOut::Unnamed };
         Planned {
@@ -309,7 +311,7 @@ impl PlannedObject {
         }
     }
 
-    /// Leaves it out, though it could be restored.
+    /// Skips the object although it could be restored.
     pub(super) fn leave(&mut self, why: &str) {
         self.action = Action::Skip;
         self.is_left = true;
@@ -321,8 +323,8 @@ impl PlannedObject {
         self.copied_from.is_some()
     }
 
-    /// It is restored as this kind. Where that is another version than it was kept in, it says so itself,
-    /// so that it can be equal to what is there.
+    /// Sets the kind to restore as. If its version differs from the backup's, `apiVersion` is
+    /// updated so that the object can match the live one.
     fn set_kind(&mut self, kind: Kind) {
         if kind.api_version() != self.version
             && let Ok(mut value) = serde_json::from_slice::<Value>(&self.bytes)
@@ -335,7 +337,8 @@ impl PlannedObject {
         self.kind = Some(kind);
     }
 
-    /// A copy has a status of its own, unless that is a field like others, or keeps it from running again.
+    /// Drops a copy's status, unless it is an ordinary field or prevents a finished run from
+    /// starting again.
     fn settle_status(&mut self, is_content: bool) {
         if self.is_copy() && !is_content && !self.ran_to_its_end() {
             self.status = None;
@@ -367,13 +370,14 @@ fn ordered(objects: &[PlannedObject], kinds: &Kinds, defined: &HashSet<KindName>
     objects.iter().map(ordered).collect()
 }
 
-/// The kind that an object is restored as: in the version it was kept in, where that is served.
+/// Returns the kind to restore an object as, in the backed-up version if that is served.
 pub(super) fn served(kinds: &Kinds, object: &PlannedObject) -> Option<Kind> {
     let kind = &object.name.kind;
     kinds.in_version(kind, &object.version).or_else(|| kinds.get(kind)).cloned()
 }
 
-/// What a point has beyond these objects. Nothing, where they were chosen by name.
+/// Returns the backup's objects that are not among `objects`. The list is empty if objects were
+/// selected by name.
 fn left_out(
     point: &OpenedPoint,
     options: &KubeOptions,
@@ -394,7 +398,7 @@ fn is_definition(kind: &KindName) -> bool {
     kind.is("apiextensions.k8s.io", "CustomResourceDefinition")
 }
 
-/// The kind that a definition brings.
+/// Returns the kind that a CRD defines.
 fn definition(object: &PlannedObject) -> Option<KindName> {
     if !is_definition(&object.name.kind) {
         return None;
@@ -402,21 +406,21 @@ fn definition(object: &PlannedObject) -> Option<KindName> {
     ending::defined(&object.name, &serde_json::from_slice(&object.bytes).ok()?)
 }
 
-/// The kinds that definitions among the objects bring.
+/// Returns the kinds that the CRDs among the objects define.
 fn defined(objects: &[PlannedObject]) -> HashSet<KindName> {
     objects.iter().filter_map(definition).collect()
 }
 
-/// An item that is restored.
+/// An item selected for the restore.
 pub(super) struct Chosen {
-    /// Its place among the point's.
+    /// Its index in the manifest.
     pub(super) place: usize,
     pub(super) name: ObjectName,
     /// See [`PlannedObject::for_others`].
     pub(super) for_others: bool,
 }
 
-/// The chosen items, the namespaces that they are in, and definitions of their groups.
+/// Returns the selected items, their namespaces and the CRDs of their API groups.
 fn choose(point: &OpenedPoint, options: &KubeOptions) -> Result<Vec<Chosen>, KubeError> {
     let selection = options.choice.selection();
     let (mut chosen, mut namespaces, mut definitions) = (Vec::new(), Vec::new(), Vec::new());
@@ -426,7 +430,7 @@ fn choose(point: &OpenedPoint, options: &KubeOptions) -> Result<Vec<Chosen>, Kub
             continue;
         }
         let name = ObjectName::parse(&item.key.path).ok_or(KubeError::NotAnObject { index })?;
-        // Unless they are asked for.
+        // These kinds are restored only if `--include` selects them.
         let is_book = is_address_book(&name.kind) && options.choice.include.is_empty();
         if !is_book && selection.chooses(&item.key.path) && options.choice.names(item) {
             chosen.push(Chosen { place: index, name, for_others: false });
@@ -448,7 +452,8 @@ fn choose(point: &OpenedPoint, options: &KubeOptions) -> Result<Vec<Chosen>, Kub
     Ok(chosen)
 }
 
-/// Refuses another cluster than the point's, unless told its name. Says whether it is another one.
+/// Rejects a cluster other than the one backed up, unless `--into-cluster` names it. Returns
+/// whether it is a different cluster.
 async fn check_cluster(
     point: &OpenedPoint,
     options: &KubeOptions,
@@ -464,7 +469,8 @@ async fn check_cluster(
     }
     let mut is_other = false;
     let items = &point.manifest().items;
-    // Directories may have a file of that name.
+    // Check only the selected sources, because a directory source may have a file with the same
+    // name.
     let sources: HashSet<&str> =
         chosen.iter().map(|chosen| items[chosen.place].key.source.as_str()).collect();
     let places: Vec<usize> = (0..items.len())
@@ -486,7 +492,7 @@ async fn check_cluster(
     Ok(is_other)
 }
 
-/// Opens the chosen objects and brings them into the form that they will have in the target.
+/// Decrypts the selected objects and converts them to their form in the target.
 async fn read(
     point: &OpenedPoint,
     options: &KubeOptions,
@@ -504,8 +510,8 @@ async fn read(
         if !for_others && !options.choice.takes(&bytes) {
             continue;
         }
-        // Kubernetes' own kinds find out by themselves how things are: told what was, a Job that runs would count as late
-        // and an address as taken.
+        // Built-in kinds recompute their status. With an old status, a running Job would appear
+        // overdue and an address would appear taken.
         let snapshot_handle = volume_snapshot::take(&name.kind, &mut value);
         let is_with_status = value.get("status").is_some();
         let says_it = decide::is_defined(&name.kind) || runs::is_over(&name.kind, &value);
@@ -561,7 +567,7 @@ async fn read(
             snapshot_handle,
         });
     }
-    // Those whose objects do not have the labels are not needed.
+    // Drop namespaces whose objects were all excluded by the label selector.
     let chosen = objects.iter().filter(|object| !object.for_others);
     let needed: HashSet<String> = chosen.filter_map(|o| o.name.namespace.clone()).collect();
     let is_needed =

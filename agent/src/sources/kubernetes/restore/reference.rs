@@ -24,14 +24,14 @@ impl ObjectReference {
         is_complete.then(|| Self { kind: kind.to_owned(), name: name.to_owned() })
     }
 
-    /// Whether the catalog has a kind with this spelling.
+    /// Returns whether the catalog has a kind with this spelling.
     #[must_use]
     pub fn has_known_kind(&self, catalog: &KindCatalog) -> bool {
         catalog.knows(&self.kind)
     }
 
-    /// Whether it refers to `object`, ignoring the namespace. As in kubectl, a built-in kind hides a custom
-    /// resource of the same name: `service/web` is never a Knative Service.
+    /// Returns whether this refers to `object`, ignoring the namespace. As in kubectl, a built-in
+    /// kind hides a custom resource of the same name: `service/web` is never a Knative Service.
     #[must_use]
     pub fn matches(&self, object: &ObjectName, catalog: &KindCatalog) -> bool {
         let is_named = |kind: &KindName| catalog.is_called(kind, &self.kind);
@@ -49,10 +49,7 @@ impl fmt::Display for ObjectReference {
     }
 }
 
-/// The namespace that kubectl uses without `-n`: the context's, the pod's, or `default`.
-///
-/// # Errors
-/// When the kubeconfig cannot be read.
+/// Returns the namespace that kubectl uses without `-n`: the context's, the pod's, or `default`.
 pub fn default_namespace(connection: &Connection) -> Result<String, ApiFailure> {
     // A missing context or ServiceAccount is reported when the restore connects.
     let namespace = match kubeconfig::find(connection, true, |name| std::env::var(name).ok())? {

@@ -1,4 +1,5 @@
-//! What the server does not take as it is, known by its words, and what of that it takes when the cluster gives it anew.
+//! Classifies API server rejections by their message, and retries those that are transient or that
+//! concern values which the cluster can assign again.
 
 use std::time::{Duration, Instant};
 
@@ -12,17 +13,18 @@ use crate::kubernetes::given;
 use crate::kubernetes::kinds::Kind;
 use crate::kubernetes::name::KindName;
 
-/// A range of addresses that was made is in use within a second.
+/// Timeout for a new ServiceCIDR to take effect, which normally takes under a second.
 const RANGE_DEADLINE: Duration = Duration::from_secs(10);
-/// What a deleted object took of a quota is free as soon as the cluster has counted again.
+/// Timeout for a deleted object's quota usage to be released when the cluster recounts it.
 const ROOM_DEADLINE: Duration = Duration::from_secs(30);
-/// A policy that was made is known to who looks at its bindings within a second.
+/// Timeout for a new admission policy to become visible to binding validation, which normally takes
+/// under a second.
 const POLICY_DEADLINE: Duration = Duration::from_secs(10);
 const PAUSE: Duration = Duration::from_millis(100);
 
 impl Work<'_> {
-    /// Sends an object, or makes it where nothing is any more. What another one has here, or others decide, it is
-    /// sent again without, and `notes` say so.
+    /// Writes an object, or creates it if `is_gone` is set. If a value is taken or computed by the
+    /// cluster, retries without it and adds a note to `notes`.
     pub(super) async fn send(
         &self,
         object: &PlannedObject,
@@ -54,8 +56,8 @@ impl Work<'_> {
         }
     }
 
-    /// Whether a binding is refused only because the server does not know its policy yet: it asks which rights the
-    /// policy's parameters take.
+    /// Returns whether a binding was rejected only because the server does not see its new policy
+    /// yet. The server needs the policy to check permissions on its parameters.
     pub(super) fn is_for_new_policy(&self, words: &str) -> bool {
         let is_policy = |object: &PlannedObject| {
             let kind = &object.name.kind;
@@ -65,8 +67,8 @@ impl Work<'_> {
             && self.plan.objects.iter().any(|object| object.action.writes() && is_policy(object))
     }
 
-    /// Whether a Service has an address of a range that may just have been made. All of them together wait for it
-    /// once.
+    /// Returns whether a Service's address may be in a ServiceCIDR that was just created. All
+    /// Services share one deadline.
     fn is_range_coming(&self, words: &str) -> bool {
         let is_range = |object: &PlannedObject| {
             object.action.writes() && object.name.kind.is("networking.k8s.io", "ServiceCIDR")
@@ -78,7 +80,8 @@ impl Work<'_> {
     }
 }
 
-/// Takes out of an object what it cannot have here, and the cluster gives it by itself. Says what, if there was any.
+/// Removes a rejected value that the cluster can assign itself. Returns a note if anything was
+/// removed.
 fn leave_open(kind: &KindName, object: &mut Value, words: &str) -> Option<&'static str> {
     if words.contains("clusterIP") && !is_immutable(words) {
         return given::leave_address_open(kind, object)
@@ -89,7 +92,8 @@ fn leave_open(kind: &KindName, object: &mut Value, words: &str) -> Option<&'stat
     .then_some("it has the current priority of its PriorityClass, which has changed")
 }
 
-/// Whether a quota refuses an object only because it counts the one, too, that this one takes the place of.
+/// Returns whether a quota rejected an object only because it still counts the object being
+/// replaced.
 pub(super) fn is_full_of_itself(words: &str) -> bool {
     let counts = |text: &str| -> Option<Vec<u64>> {
         text.split(',').map(|count| count.trim().split_once('=')?.1.parse().ok()).collect()
@@ -106,9 +110,9 @@ pub(super) fn is_full_of_itself(words: &str) -> bool {
     })
 }
 
-/// The words of the API server's validation where a field may not change.
+/// Returns whether a validation message reports an immutable field.
 pub(super) fn is_immutable(message: &str) -> bool {
-    // A webhook or a policy refuses what is made anew as well.
+    // An admission webhook or policy would also reject the recreated object.
     !is_denied(message)
         && ["immutable", "may not change", "may not be changed", "cannot change", "are forbidden"]
             .iter()
@@ -150,9 +154,9 @@ mod tests {
                 "requested: count/a=1,pods=1, used: count/a=2,pods=3, limited: count/a=4,pods=3",
                 true,
             ),
-            // It was made smaller since.
+            // The quota was lowered in the meantime.
             ("requested: configmaps=1, used: configmaps=3, limited: configmaps=2", false),
-            // Nobody knows how much of that is free then.
+            // It is unknown how much of these resources the deletion frees.
             ("requested: requests.cpu=1500m, used: requests.cpu=2, limited: requests.cpu=3", false),
             (
                 "requested: requests.storage=8Gi, used: requests.storage=8Gi, limited: requests.storage=8Gi",
@@ -181,7 +185,7 @@ mod tests {
                 computed,
                 Some(json!({"priorityClassName": "c"})),
             ),
-            // It was made before there was a class for all.
+            // The Pod was created before there was a default PriorityClass.
             (pod(json!({"priority": 0})), computed, None),
             (pod(json!({"priorityClassName": "c", "priority": 100})), taken, None),
         ] {

@@ -1,6 +1,8 @@
-//! Objects that are older than the rules of their definition: the server goes on with them as they are, and takes
-//! none like them anew. They come back as they came to be: their definition has no rules for a moment, and then gets
-//! them again. One that is not as the point has it is left alone: nobody could mend it after an interruption.
+//! Restores custom resources that predate their CRD's validation rules.
+//!
+//! The server keeps such objects but rejects creating them, so the CRD's schema is removed
+//! temporarily and then put back. A CRD that differs from the backup is never modified, because it
+//! could not be repaired after an interruption.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -19,7 +21,7 @@ use crate::kubernetes::name::{KindName, ObjectName};
 use crate::kubernetes::normal;
 use crate::restore::{Action, Outcome};
 
-/// Another schema is in force within a second or two.
+/// Timeout for a schema change to take effect, which normally takes a second or two.
 const FORCE_DEADLINE: Duration = Duration::from_secs(20);
 const PAUSE: Duration = Duration::from_millis(100);
 
@@ -28,21 +30,21 @@ fn definition(name: String) -> ObjectName {
     ObjectName { kind, namespace: None, name }
 }
 
-/// Takes the rules out of a definition. Whether there were any.
+/// Replaces a CRD's schemas with one that accepts anything. Returns whether the CRD changed.
 pub(super) fn take_out(definition: &mut Value) -> bool {
     let before = definition.clone();
     let versions = definition["spec"]["versions"].as_array_mut();
     for version in versions.into_iter().flatten().filter_map(Value::as_object_mut) {
         let schema = json!({"type": "object", "x-kubernetes-preserve-unknown-fields": true});
         version.insert("schema".to_owned(), json!({ "openAPIV3Schema": schema }));
-        // They have to be in the schema.
+        // Selectable fields must be declared in the schema.
         version.remove("selectableFields");
     }
     before != *definition
 }
 
 impl Work<'_> {
-    /// Makes what was refused by the rules of its definition alone.
+    /// Creates the objects that were rejected only by their CRD's validation.
     pub(super) async fn make_by_old_rules(&self, done: &mut BTreeMap<usize, Done>) {
         let mut refused: BTreeMap<ObjectName, (Kind, Vec<usize>)> = BTreeMap::new();
         for (place, result) in done.iter() {
@@ -112,7 +114,8 @@ impl Work<'_> {
             format!("THE VALIDATION RULES of its CRD {name} WERE REMOVED and could not be put back: {failure}; \
              restore the CRD again")
         })?;
-        // What is read before that is not what will be read.
+        // Wait until the schema is enforced again, because earlier reads could differ from later
+        // ones.
         let begun = Instant::now();
         if let Some(place) = places.first() {
             let object = &self.plan.objects[*place];
@@ -136,7 +139,7 @@ impl Work<'_> {
             let mut now = definitions.read(self.api, name).await?;
             now["spec"] = before["spec"].clone();
             match self.put(definitions, name, &now).await {
-                // The server notes there what it serves.
+                // The server concurrently updates the CRD's status.
                 Err(ApiFailure::Conflict(_)) => {}
                 put => break put?,
             }
@@ -160,7 +163,7 @@ impl Work<'_> {
     }
 }
 
-/// Whether the API server refuses an object by its schema.
+/// Returns whether a message reports a schema validation failure.
 fn is_by_rules(words: &str) -> bool {
     words.contains(" is invalid: ") && !is_denied(words)
 }

@@ -1,5 +1,7 @@
-//! Runs that came to their end. Between their making and their status their controllers may begin, which deploys what
-//! was deployed then, or restores a database over today's: a restore leaves them out, unless they are asked for by name.
+//! Skips finished runs unless they are selected by name.
+//!
+//! Between creating such an object and writing its status, its controller may start it again. That
+//! could redeploy an old release or restore an old database over the current one.
 
 use std::collections::HashSet;
 
@@ -18,7 +20,7 @@ const ASKED_FOR: &str = "it had already finished, but its status was set only af
  started it again";
 
 impl PlannedObject {
-    /// Whether it is a run that came to its end, where the point says that.
+    /// Returns whether the backup shows that this is a finished run.
     pub(super) fn ran_to_its_end(&self) -> bool {
         let Some(status) = &self.status else { return false };
         let read = |bytes: &[u8]| serde_json::from_slice::<Value>(bytes).unwrap_or_default();
@@ -27,7 +29,8 @@ impl PlannedObject {
         is_over(&self.name.kind, &whole)
     }
 
-    /// Whether somebody chose it by its kind or its name, and not with all that is beside it.
+    /// Returns whether an include pattern selects the object by its kind or name, rather than as
+    /// part of a broader match.
     pub(super) fn is_asked_for(&self, include: &Patterns) -> bool {
         let path = self.kept_as();
         let Some(name) = ObjectName::parse(path.as_bytes()) else { return false };
@@ -40,15 +43,15 @@ impl PlannedObject {
 }
 
 impl KubePlan {
-    /// Leaves out all of them, where nobody is there to ask for one.
+    /// Skips all finished runs, for automatic restores.
     pub(crate) fn leave_runs(&mut self) {
         let as_content = status::as_content(&self.objects);
         leave_out(&mut self.objects, &as_content, &Patterns::default());
     }
 }
 
-/// Leaves them out, but for those that `include` asks for. `as_content`: kinds that come with a definition and are made
-/// with their status, which is safe.
+/// Skips finished runs unless `include` selects them explicitly. `as_content` holds the kinds from
+/// restored CRDs whose objects are created together with their status, which is safe.
 pub(super) fn leave_out(
     objects: &mut [PlannedObject],
     as_content: &HashSet<KindName>,
@@ -63,7 +66,7 @@ pub(super) fn leave_out(
             continue;
         }
         match (object.action, object.is_asked_for(include)) {
-            // One that says nothing of itself may have been ordered anew.
+            // A live object without a status may be a new run, so do not write the old status.
             (Action::Unchanged, false) => object.status = None,
             (_, false) => object.leave(LEFT),
             (Action::Create, true) if object.remark.is_empty() => object.remark = ASKED_FOR,

@@ -1,6 +1,8 @@
-//! What is about to be overwritten is kept first (invariant P1): in the fleet, where the newest point
-//! holds it as it is now; else in a local file, sealed under the point's own keys, which is restored like a
-//! point: `restore --from FILE`.
+//! Saves the objects that a restore is about to overwrite (invariant P1).
+//!
+//! The newest backup is used if it contains their current state. Otherwise they are written to a
+//! safety file, which is encrypted with the keys of the backup being restored and can be restored
+//! with `restore --from FILE`.
 
 use std::collections::{BTreeMap, HashSet};
 use std::ffi::OsStr;
@@ -18,13 +20,13 @@ use crate::progress::Progress;
 use crate::restore::{RestoreError, SafetyFile};
 use crate::sources::{HeldSource, Place, list_all};
 
-/// Whether a point holds every object that is about to be overwritten, as it is now.
+/// Returns whether a backup contains the current state of every object about to be overwritten.
 pub(super) fn holds(point: &OpenedPoint, plan: &KubePlan) -> bool {
     let there = PointObjects::of(point, None);
     plan.overwritten().all(|object| there.has(object))
 }
 
-/// What a point holds at the places of objects.
+/// An index of a backup's objects by path and content.
 pub(crate) struct PointObjects<'a> {
     point: &'a OpenedPoint,
     contents: HashSet<(&'a [u8], BlobId)>,
@@ -32,7 +34,7 @@ pub(crate) struct PointObjects<'a> {
 }
 
 impl<'a> PointObjects<'a> {
-    /// Of one source, or of all.
+    /// Indexes one source, or all sources if `source` is `None`.
     pub(crate) fn of(point: &'a OpenedPoint, source: Option<&str>) -> Self {
         let mut objects = Self { point, contents: HashSet::new(), places: HashSet::new() };
         for item in &point.manifest().items {
@@ -48,20 +50,21 @@ impl<'a> PointObjects<'a> {
         objects
     }
 
-    /// Whether it holds what is there now, and is something else than planned.
+    /// Returns whether the backup contains the live object. Always `false` if the live object does
+    /// not differ from the plan.
     fn has(&self, object: &PlannedObject) -> bool {
         let Some(live) = &object.live else { return false };
         let id = self.point.keyring().blob_id(live.kept());
         self.contents.contains(&(object.name.path().as_slice(), id))
     }
 
-    /// Whether it holds something else than what is there now.
+    /// Returns whether the backup has a version of the object that differs from the live one.
     pub(crate) fn has_other(&self, object: &PlannedObject) -> bool {
         self.places.contains(object.name.path().as_slice()) && !self.has(object)
     }
 }
 
-/// Makes a safety file of them in a directory, and says where it is.
+/// Writes the objects to a safety file in `directory` and returns its path.
 pub(super) async fn make(
     point: &OpenedPoint,
     plan: &KubePlan,
@@ -77,7 +80,8 @@ pub(super) async fn make(
             Some((object.name.path(), (ItemKind::Object, place, live.kept().clone())))
         })
         .collect();
-    // Of which cluster they are, so that they are restored into no other by mistake.
+    // Record the cluster's identity, so that the file is not restored into another cluster by
+    // mistake.
     let uid = plan.api.cluster_uid().await.map_err(KubeError::from)?;
     let about = normal::encode(&json!({ "kubeSystemUid": uid }));
     contents.insert(CLUSTER_ITEM.to_vec(), (ItemKind::File, Place::Config, about));

@@ -1,6 +1,8 @@
-//! What an object of a defined kind says of itself. Most such kinds have a door of its own for it: the server takes
-//! it when the object is there, and controllers go on from it, where the policy keeps it. Of the others it is a field
-//! like any.
+//! Restores the status of custom resources.
+//!
+//! Most kinds have a status subresource. If the policy backed up the status, it is written after
+//! the object exists, and controllers resume from it. For other kinds, the status is an ordinary
+//! field.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,12 +19,12 @@ use crate::kubernetes::kinds::Kind;
 use crate::kubernetes::name::{KindName, ObjectName};
 use crate::kubernetes::normal;
 
-/// Whether an object says nothing of itself.
+/// Returns whether an object has no status.
 pub(super) fn is_missing(object: &Value) -> bool {
     object["status"].as_object().is_none_or(Map::is_empty)
 }
 
-/// What an object is to be as a whole, where its status is a field of it.
+/// Returns the planned object, including its status if that is an ordinary field.
 pub(super) fn whole(kind: &Kind, object: &PlannedObject) -> Arc<Zeroizing<Vec<u8>>> {
     let status = object.status.as_ref().filter(|_| kind.has_status_as_content());
     let Some(status) = status else { return object.bytes.clone() };
@@ -32,8 +34,8 @@ pub(super) fn whole(kind: &Kind, object: &PlannedObject) -> Arc<Zeroizing<Vec<u8
     Arc::new(normal::encode(&value))
 }
 
-/// The kinds that definitions among the objects bring with a version without a door for the status. Only copies and runs
-/// have to know it before that is served.
+/// Returns the kinds of the planned CRDs that have a version without a status subresource. Only
+/// copies and finished runs need this before the kind is served.
 pub(super) fn as_content(objects: &[PlannedObject]) -> HashSet<KindName> {
     let asks = |object: &PlannedObject| {
         object.status.is_some() && (object.is_copy() || object.ran_to_its_end())
@@ -46,7 +48,7 @@ pub(super) fn as_content(objects: &[PlannedObject]) -> HashSet<KindName> {
     definitions.filter_map(read).filter_map(|definition| without_door(&definition)).collect()
 }
 
-/// The kind of a definition, if a version of it has no door for the status.
+/// Returns a CRD's kind if any served version lacks the status subresource.
 fn without_door(definition: &Value) -> Option<KindName> {
     let spec = &definition["spec"];
     let mut versions = spec["versions"].as_array()?.iter().filter(|v| v["served"] != false);
@@ -56,8 +58,8 @@ fn without_door(definition: &Value) -> Option<KindName> {
 }
 
 impl Sender<'_> {
-    /// Writes a status by its door, where there is none yet: what a controller said meanwhile is newer.
-    /// `metadata` is that of an object that was just made; else it is looked at first.
+    /// Writes a status through the subresource, unless a controller has already set a newer one.
+    /// `metadata` is that of a newly created object. If it is `None`, the object is fetched first.
     pub(super) async fn write_status(
         &self,
         name: &ObjectName,
@@ -71,7 +73,7 @@ impl Sender<'_> {
         let status: Value = serde_json::from_slice(status).unwrap_or_default();
         let mut tries = 0;
         loop {
-            // All of it: some servers take over what is not said.
+            // Send the full metadata, because some servers would also apply its omissions.
             let metadata = match metadata.take() {
                 Some(metadata) => metadata,
                 None => {

@@ -1,5 +1,7 @@
-//! The one Secret that must not become another under pods that run: NeuVector's controllers have sealed their
-//! certificates under it, notice nothing, and after their next start admit whatever comes.
+//! Prevents replacing NeuVector's store Secret while its controllers are running.
+//!
+//! The controllers encrypt their certificates with that Secret and do not notice the change. After
+//! their next restart, their admission webhooks admit everything.
 
 use super::plan::PlannedObject;
 use crate::kubernetes::api::Api;
@@ -11,7 +13,7 @@ const WHY: &str = "replacing it while NeuVector's controllers run breaks their a
  it safely)";
 
 impl PlannedObject {
-    /// Whether that Secret would become another.
+    /// Returns whether the plan would replace NeuVector's store Secret.
     pub(crate) fn is_swapped(&self) -> bool {
         self.name.kind.is("", "Secret")
             && self.name.name == NEUVECTOR_STORE_SECRET
@@ -19,7 +21,7 @@ impl PlannedObject {
     }
 }
 
-/// Leaves it as it is where there may be such pods, unless it is asked for by its name.
+/// Skips the store Secret if controller Pods may be running, unless it is selected by name.
 pub(super) async fn leave_out(api: &Api, objects: &mut [PlannedObject], include: &Patterns) {
     if include.expanded().any(|glob| glob.ends_with(NEUVECTOR_STORE_SECRET)) {
         return;

@@ -1,6 +1,8 @@
-//! Secrets with the token of a service account. The cluster makes the token, and deletes such a Secret
-//! where the account is not there. One whose account was made anew opens nothing any more: it is left
-//! out, and the cluster makes another.
+//! Handles ServiceAccount token Secrets.
+//!
+//! The cluster generates the token, and deletes the Secret if its ServiceAccount does not exist. A
+//! token for a recreated ServiceAccount is invalid, so it is omitted and the cluster generates a
+//! new one.
 
 use base64::Engine;
 use base64::alphabet::{STANDARD, URL_SAFE};
@@ -15,16 +17,16 @@ use crate::kubernetes::name::ObjectName;
 use crate::kubernetes::normal;
 use crate::kubernetes::order::account_of;
 
-/// Accounts that are asked for together.
+/// Maximum number of concurrent ServiceAccount lookups.
 const AT_ONCE: usize = 16;
-/// What the cluster writes into such a Secret.
+/// The data keys that the cluster writes into a token Secret.
 const MADE: [&str; 3] = ["token", "ca.crt", "namespace"];
 
-/// Looks at the accounts of the Secrets among these objects, and leaves out tokens that open nothing.
+/// Removes invalid tokens from the token Secrets among these objects.
 pub(super) async fn leave_out_dead(api: &Api, kinds: &Kinds, objects: &mut [PlannedObject]) {
     let mut secrets = Vec::new();
     for (place, object) in objects.iter().enumerate() {
-        // Cheaper than to read each Secret again: all others have no account among what they wait for.
+        // Only token Secrets depend on a ServiceAccount, so this avoids parsing every Secret.
         let is_account = |owner: &ObjectName| owner.kind.is("", "ServiceAccount");
         if !object.name.kind.is("", "Secret") || !object.owners.iter().any(is_account) {
             continue;
@@ -47,7 +49,8 @@ pub(super) async fn leave_out_dead(api: &Api, kinds: &Kinds, objects: &mut [Plan
     }
 }
 
-/// Whether the account that a token is of is gone. Not known is not gone.
+/// Returns whether the token's ServiceAccount was deleted or recreated. Returns `false` if that
+/// cannot be determined.
 async fn is_dead(api: &Api, kinds: &Kinds, account: &ObjectName, secret: &Value) -> bool {
     let Some(kind) = kinds.get(&account.kind) else { return false };
     match kind.read(api, account).await {
@@ -57,7 +60,7 @@ async fn is_dead(api: &Api, kinds: &Kinds, account: &ObjectName, secret: &Value)
     }
 }
 
-/// Takes out what the cluster makes.
+/// Removes the cluster-generated data keys.
 pub(super) fn take_out(secret: &mut Value) {
     let Some(object) = secret.as_object_mut() else { return };
     let Some(data) = object.get_mut("data").and_then(Value::as_object_mut) else { return };
@@ -67,7 +70,7 @@ pub(super) fn take_out(secret: &mut Value) {
     }
 }
 
-/// The UID of the account that a Secret's token is of (a claim of a JWT, RFC 7519).
+/// Returns the ServiceAccount UID from the token's JWT claims (RFC 7519).
 fn uid_in(secret: &Value) -> Option<String> {
     let padding = DecodePaddingMode::Indifferent;
     let config = GeneralPurposeConfig::new().with_decode_padding_mode(padding);

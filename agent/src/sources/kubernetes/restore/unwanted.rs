@@ -1,5 +1,5 @@
-//! What a point has and people were deleting when it was made: a restore leaves it out and says so, unless it is asked
-//! for by name.
+//! Skips and reports objects that were being deleted at the time of the backup, unless they are
+//! selected by name.
 
 use serde_json::Value;
 
@@ -7,8 +7,8 @@ use super::plan::PlannedObject;
 use crate::kubernetes::ending::{self, Kept};
 use crate::restore::Action;
 
-/// Leaves out what was being deleted, with what would have gone with it. What `are_named` has comes back, and that is
-/// told.
+/// Skips objects that were being deleted, directly or by cascade. If `are_named` is set, they are
+/// restored with a note instead.
 pub(super) fn leave_out(objects: &mut [PlannedObject], are_named: bool) {
     let kept = |object: &PlannedObject| -> Option<Value> {
         object.was_ending.then(|| serde_json::from_slice(&object.bytes).unwrap_or_default())
@@ -33,7 +33,7 @@ pub(super) fn leave_out(objects: &mut [PlannedObject], are_named: bool) {
 }
 
 impl PlannedObject {
-    /// Whether it would have been gone soon after the point was made.
+    /// Returns whether the object was about to be deleted at the time of the backup.
     pub(crate) const fn was_ending(&self) -> bool {
         self.was_ending
     }

@@ -1,5 +1,5 @@
-//! Snapshots of volumes: looks at what is there of them, and has those that are lost come back as what the storage
-//! has.
+//! Restores VolumeSnapshots. Missing ones are recreated as pre-provisioned snapshots that refer to
+//! the existing snapshot in the storage system.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -18,10 +18,11 @@ use crate::kubernetes::volume_snapshot::{self as snapshot, Origin, Way};
 use crate::opened::OpenedPoint;
 use crate::restore::{Action, contents};
 
-/// Objects that are looked at together.
+/// Maximum number of concurrent lookups.
 const AT_ONCE: usize = 16;
 
-/// The contents of chosen VolumeSnapshots, which no namespace chooses.
+/// Returns the VolumeSnapshotContents of the selected VolumeSnapshots. They are cluster-scoped, so
+/// a namespace filter does not select them.
 pub(super) async fn needed(
     point: &OpenedPoint,
     options: &KubeOptions,
@@ -48,7 +49,7 @@ pub(super) async fn needed(
         let bytes = contents.get(&chosen.place).map(|bytes| bytes.as_slice()).unwrap_or_default();
         let value: Value = serde_json::from_slice(bytes).unwrap_or_default();
         let of = snapshot::of_content(&value);
-        // Before it is moved, where it is moved.
+        // Compare with the original namespace if the snapshot is mapped to another one.
         of.is_some_and(|of| {
             objects.iter().any(|object| {
                 let (was, is) = (object.copied_from.as_ref(), object.name.namespace.as_ref());
@@ -62,10 +63,10 @@ pub(super) async fn needed(
     Ok(found)
 }
 
-/// Why some of them are left out.
+/// The reason for skipping each affected object.
 pub(super) type Left = HashMap<ObjectName, &'static str>;
 
-/// Decides how each comes back, by what is there.
+/// Decides how to restore each snapshot and its content, based on the live objects.
 pub(super) async fn settle(api: &Api, kinds: &Kinds, objects: &mut [PlannedObject]) -> Left {
     let mut values: HashMap<usize, Value> = HashMap::new();
     for (place, object) in objects.iter().enumerate() {
@@ -76,7 +77,7 @@ pub(super) async fn settle(api: &Api, kinds: &Kinds, objects: &mut [PlannedObjec
     values.retain(|_, value| Origin::of(value) == Origin::Taken);
     let names = values.keys().map(|place| (*place, objects[*place].name.clone()));
     let look = |(place, name): (usize, ObjectName)| async move {
-        // What cannot be read is told by the comparison.
+        // The comparison reports read failures.
         let there = kinds.get(&name.kind)?.read(api, &name).await.ok()?;
         Some((place, Origin::of(&there)))
     };
@@ -131,8 +132,8 @@ pub(super) async fn settle(api: &Api, kinds: &Kinds, objects: &mut [PlannedObjec
     left
 }
 
-/// Leaves out what would come back as something else. What was asked for by name comes back all the same, and that is
-/// told.
+/// Skips snapshots that cannot be restored faithfully. If `are_named` is set, they are restored
+/// with a note instead.
 pub(super) fn leave_out(objects: &mut [PlannedObject], left: &Left, are_named: bool) {
     for object in objects.iter_mut().filter(|object| object.action != Action::Unchanged) {
         match left.get(&object.name) {

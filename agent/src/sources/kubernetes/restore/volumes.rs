@@ -1,5 +1,5 @@
-//! Claims and their volumes: no namespace chooses a volume, and a claim whose volume does not come waits for
-//! ever.
+//! Restores PersistentVolumes together with their PVCs. A namespace filter does not select volumes,
+//! and a PVC whose volume is missing stays pending forever.
 
 use std::collections::HashSet;
 use std::sync::Arc;
@@ -17,11 +17,11 @@ use crate::kubernetes::{given, normal};
 use crate::opened::OpenedPoint;
 use crate::restore::Action;
 
-/// Claims whose volumes are looked at together.
+/// Maximum number of concurrent volume lookups.
 const CLAIMS_AT_ONCE: usize = 8;
 
 impl PlannedObject {
-    /// The volume that a claim names.
+    /// Returns a PVC's `volumeName`.
     fn volume(&self) -> Option<String> {
         if !self.name.kind.is("", "PersistentVolumeClaim") {
             return None;
@@ -31,7 +31,7 @@ impl PlannedObject {
     }
 }
 
-/// The volumes of chosen claims, which no namespace chooses: without them claims would wait for ever.
+/// Returns the volumes of the selected PVCs.
 pub(super) fn needed(
     point: &OpenedPoint,
     options: &KubeOptions,
@@ -53,8 +53,9 @@ pub(super) fn needed(
     if claimed.is_empty() { Vec::new() } else { items.filter_map(volume).collect() }
 }
 
-/// The volumes that claims will name when all is restored: one that stays as it is may have another by now, and
-/// a volume that is kept for it would be given to the next of its name.
+/// Returns the volumes that PVCs will refer to after the restore. A PVC that is not overwritten may
+/// now use another volume, and restoring its old one would hand that to the next PVC of the same
+/// name.
 pub(super) fn claimed(objects: &[PlannedObject]) -> HashSet<String> {
     let volume = |claim: &PlannedObject| match &claim.live {
         Some(live) if claim.action != Action::Overwrite => {
@@ -63,12 +64,13 @@ pub(super) fn claimed(objects: &[PlannedObject]) -> HashSet<String> {
         _ => claim.volume(),
     };
     let claims = objects.iter().filter(|object| object.name.kind.is("", "PersistentVolumeClaim"));
-    // What is left out, and is not there, needs none.
+    // A skipped PVC that does not exist needs no volume.
     let claims = claims.filter(|claim| claim.live.is_some() || claim.action != Action::Skip);
     claims.filter_map(volume).collect()
 }
 
-/// Lets claims have another volume, where theirs is neither there nor restored, or belongs to another claim now.
+/// Clears the volume of PVCs whose volume is neither present nor restored, or is now bound to
+/// another PVC.
 pub(super) async fn free_claims(api: &Api, kinds: &Kinds, objects: &mut [PlannedObject]) {
     let Some(volumes) = kinds.get(&KindName::new("", "PersistentVolume")) else { return };
     let claims = objects.iter().enumerate();

@@ -1,4 +1,5 @@
-//! A part as objects of the REST API. Nobody is logged out, and not all is as it was: the plan says what will differ.
+//! Partial restore through NeuVector's REST API. Users stay logged in, but some values cannot be
+//! restored exactly. The plan lists the differences.
 
 use std::collections::{BTreeSet, HashMap};
 use std::time::{Duration, Instant};
@@ -14,7 +15,8 @@ use super::reach::{Entrance, Reach};
 use crate::archives::{Answer, Line};
 use crate::restore::{Action, Outcome, Report, RestoreError};
 
-/// A controller learns of a new group, and makes its profiles, a moment after it has answered.
+/// Retry limit for 404 responses. A controller registers a new group and creates its profiles
+/// shortly after it responds.
 const LAG_MAX: Duration = Duration::from_secs(5);
 
 pub(super) struct ByRest<'a> {
@@ -27,7 +29,8 @@ fn id_of(key: &str) -> Option<u64> {
 }
 
 impl ByRest<'_> {
-    /// With its fields in clear; none where it is not there, or one does not open.
+    /// Returns a value with its fields decrypted, or `None` if it is missing or a field cannot be
+    /// decrypted.
     fn opened(&self, export: &Export, key: &str) -> Option<Value> {
         let (value, shut) = self.past.opener.borrow_mut().opened(key, export.pairs.get(key)?);
         shut.is_empty().then_some(value)
@@ -46,7 +49,8 @@ impl ByRest<'_> {
         rest::way(&Object { key, wanted: &wanted, live: now.as_ref(), after, file_rule })
     }
 
-    /// Whether `found` has a piece under this key, as far as REST can keep it.
+    /// Checks that `found` has the piece under `key`, as far as the REST API can restore it.
+    /// Returns the differing fields as the error.
     fn is_back(&self, piece: &Piece, found: &Export, key: &str) -> Result<(), Vec<String>> {
         match [(&self.part.wanted, &*piece.target), (found, key)]
             .map(|(export, key)| self.opened(export, key))
@@ -56,7 +60,8 @@ impl ByRest<'_> {
         }
     }
 
-    /// Refuses what REST cannot bring back, leaves what it has brought back already, and says what will differ.
+    /// Updates the plan: refuses keys that the REST API cannot restore and skips keys that are
+    /// already restored. Returns warnings about values that will differ.
     pub(super) fn plan(&self, live: &Export, lines: &mut [Line]) -> Vec<String> {
         let mut differs = BTreeSet::new();
         let due = |line: &Line| line.action.writes() || line.action == Action::Conflict;
@@ -120,7 +125,8 @@ impl ByRest<'_> {
         }
     }
 
-    /// Sends them one by one, and judges them by a second export: the API's own view lags.
+    /// Writes the keys one at a time and verifies them with a second export, because the API's own
+    /// view lags behind.
     pub(super) async fn send(
         &self,
         reach: &Reach<'_>,
@@ -143,7 +149,7 @@ impl ByRest<'_> {
             let after = after.map(|id| {
                 renamed.get(&format!("{folder}/{id}")).and_then(|key| id_of(key)).unwrap_or(id)
             });
-            // A new id may be the old one of a rule that is still to come.
+            // A newly assigned ID may equal the old ID of a rule that is not restored yet.
             match send(entrance, self.way(piece, before, after)).await {
                 Err(why) => _ = failures.insert(&piece.target, why),
                 Ok(false) => {}
@@ -184,7 +190,7 @@ impl ByRest<'_> {
     }
 }
 
-/// Says whether it has a new id now.
+/// Sends the requests for one key, and returns whether it was assigned a new ID.
 async fn send(entrance: &Entrance, way: Result<Way, &'static str>) -> Result<bool, String> {
     let way = way?;
     for call in &way.calls {

@@ -1,4 +1,4 @@
-//! Keys as lines of a plan and of a report. Pure.
+//! Converts NeuVector keys to lines of a restore plan and report. Performs no I/O.
 
 use agent_neuvector::{Export, Likeness, Opener, changes, endpoint};
 
@@ -11,7 +11,7 @@ const VALUE_CHARS_MAX: usize = 200;
 pub(super) const LOGGED_OUT: &str =
     "the import logs all users out of the NeuVector console; API keys keep working";
 
-/// `in_the_way`: what is done where the key has another value.
+/// Returns the plan line for a key. `in_the_way` is the action to take if the live value differs.
 pub(super) fn of_key(key: &str, wanted: &Export, likeness: &Likeness, in_the_way: Action) -> Line {
     let line = |action, reason| Line {
         bytes: wanted.pairs.get(key).map_or(0, |value| value.len() as u64),
@@ -34,7 +34,7 @@ pub(super) fn of_secret(action: Action, reason: &str) -> Line {
     Line { is_companion: true, ..Line::new(SECRET, "secret", action, reason) }
 }
 
-/// How a line ended, by what a second export has; none where it is as it was planned.
+/// Returns the report for a line that the verification export did not confirm, or `None` if it did.
 pub(super) fn unlike(line: &Line, likeness: &Likeness) -> Option<ItemReport> {
     Some(match likeness {
         Likeness::Equal | Likeness::Own(_) => return None,
@@ -48,7 +48,8 @@ pub(super) fn unlike(line: &Line, likeness: &Likeness) -> Option<ItemReport> {
     })
 }
 
-/// With values for the policy alone: others hold hashes of passwords, and tokens.
+/// Returns the difference for a line. Values are shown only for policy keys, because others contain
+/// password hashes and tokens.
 pub(super) fn difference(
     line: &Line,
     [live, wanted]: [&Export; 2],

@@ -1,5 +1,5 @@
-//! Chosen keys back into controllers that run, with what belongs to them. A reduced import writes them as they were, to
-//! the byte, and purges nothing.
+//! Partial restore of selected keys and their dependencies into running controllers. A reduced
+//! import writes them byte for byte and purges nothing.
 
 use std::collections::BTreeMap;
 
@@ -21,15 +21,15 @@ const IMPORTS_MAX: u32 = 3;
 pub(super) struct Keys<'p> {
     past: Past<'p>,
     reach: Reach<'p>,
-    /// When the plan was made.
+    /// The live export at planning time.
     live: Export,
     part: agent_neuvector::Part,
-    /// One for each piece.
+    /// One line per piece.
     lines: Vec<Line>,
-    /// Lists that are merged, and the Secret if it gets keys.
+    /// Lines for merged lists, and for the Secret if keys are added to it.
     others: Vec<Line>,
     warnings: Vec<String>,
-    /// Whether the live Secret needs keys of the point.
+    /// Whether keys from the backup must be added to the live Secret.
     adds_keys: bool,
     report: Report,
 }
@@ -41,7 +41,8 @@ async fn enter(reach: &Reach<'_>, need: Need) -> Result<Entrance, RestoreError> 
     }
 }
 
-/// Lists are merged with what it has: a rule that it lacked by mistake would go out of force.
+/// Takes an export, and fails unless it is reliable. Lists are merged with it, so a rule that is
+/// wrongly missing from it would stop being enforced.
 pub(super) async fn whole_export(
     reach: &Reach<'_>,
     entrance: &Entrance,
@@ -145,7 +146,7 @@ impl Keys<'_> {
         all.filter(|(_, line)| line.action.writes()).map(|(piece, _)| piece).collect()
     }
 
-    /// How each piece that is not left out ended, by a second export.
+    /// Returns the outcome of each piece, verified against a second export.
     fn judged(&self, found: &Export) -> Vec<ItemReport> {
         let all = self.part.likeness(found, &mut self.past.opener.borrow_mut());
         let ended = |(line, likeness): (&Line, Likeness)| {
@@ -174,7 +175,7 @@ impl Keys<'_> {
             report.items = self.judged(&live);
             report.details.insert("imports".to_owned(), attempt.into());
             match ending {
-                // The bytes may be there, and the controllers unable to open them.
+                // The data may have been written even though the controllers cannot decrypt it.
                 Ending::Failed(why) if attempt == IMPORTS_MAX => {
                     let written = report
                         .items

@@ -1,4 +1,4 @@
-//! What a point has of one NeuVector, read back and opened; and the same items as a safety file.
+//! Loads and decrypts the NeuVector data in a backup, and writes safety files in the same format.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -19,13 +19,13 @@ pub(super) struct Past<'p> {
     pub(super) request: Request,
     pub(super) installation: Installation,
     pub(super) backup: Backup,
-    /// With the point's keys, and the live ones once they are read.
+    /// Field decryptor with the backup's keys, and with the live keys once they are read.
     pub(super) opener: RefCell<Opener>,
     source: &'p str,
 }
 
 impl<'p> Past<'p> {
-    /// The one that is chosen.
+    /// Loads the NeuVector source that the request selects.
     pub(super) async fn read(
         point: &'p OpenedPoint,
         request: Request,
@@ -76,14 +76,14 @@ impl<'p> Past<'p> {
         self.matches(&self.request.choice.exclude, key)
     }
 
-    /// Refuses patterns that match no key, before anybody is asked.
+    /// Fails if the patterns match no key. This runs before any server is contacted.
     pub(super) fn require_a_key(&self) -> Result<(), RestoreError> {
         let mut keys = self.backup.export.pairs.keys();
         let is_any = keys.any(|key| self.is_included(key) && !self.is_excluded(key));
         is_any.then_some(()).ok_or(RestoreError::NothingMatches)
     }
 
-    /// Opens every field of these pairs with the point's own Secret.
+    /// Checks that every field of `export` can be decrypted with the backup's own Secret.
     pub(super) async fn verdict(&self, export: &Export) -> Verdict {
         let (export, mut opener) = (export.clone(), self.opener.take());
         opener.use_only(&self.backup.secret);
@@ -92,12 +92,13 @@ impl<'p> Past<'p> {
         verdict
     }
 
-    /// From now on what the controllers have sealed opens, too.
+    /// Adds the live Secret's keys to the decryptor.
     pub(super) fn open_also(&self, live: Option<&StoreSecret>) {
         self.opener.borrow_mut().use_only(self.backup.secret.iter().chain(live));
     }
 
-    /// Makes a safety file of all that the controllers have now, with their Secret (invariant P1).
+    /// Writes a safety file with the controllers' current configuration and store Secret (invariant
+    /// P1).
     pub(super) async fn keep(
         &self,
         export: Export,
@@ -111,7 +112,8 @@ impl<'p> Past<'p> {
             marks: secret.as_ref().map(Installation::marks_of).unwrap_or_default(),
             is_proved: false,
         };
-        // Who restores it has to get into what this restore leaves, and into what that one does.
+        // Restoring the safety file needs credentials that work both after this restore and after
+        // its own.
         let Backup { api_key, admin_key, .. } = self.backup.clone();
         let backup =
             Backup { export, secret, api_key: reach.target.key.clone().or(api_key), admin_key };

@@ -1,4 +1,5 @@
-//! The NeuVector that is restored into: whether it is the right one, and how to get into it.
+//! Connects to the NeuVector installation to restore into: checks the cluster identity and version,
+//! and authenticates.
 
 use std::cell::Cell;
 use std::collections::BTreeSet;
@@ -20,11 +21,11 @@ use crate::kubernetes::{Api, ApiFailure};
 use crate::restore::RestoreError;
 
 pub(super) const ADMIN: &str = "admin";
-/// A first login has to change the bootstrap password. It becomes that with this behind it, so that a restore which was
-/// cut off gets in again, and so does whoever may read the bootstrap Secret.
+/// Suffix appended to the bootstrap password, which the first login must change. The new password
+/// is derivable, so an interrupted restore and any reader of the bootstrap Secret can still log in.
 pub(super) const AFTER_BOOTSTRAP: &str = "-Restore-1";
 
-/// A pod is ready some ten seconds before its API listens.
+/// How long to wait for the API. A pod becomes ready about ten seconds before its API listens.
 const API_MAX: Duration = Duration::from_secs(20);
 
 const OF_OTHER_CLUSTER: &str = "in another cluster, learned groups and rules refer to workloads \
@@ -37,7 +38,7 @@ impl From<ApiFailure> for RestoreError {
     }
 }
 
-/// The same with what helps at a NeuVector.
+/// Converts a failure to a restore error with a NeuVector-specific remedy.
 pub(super) fn missed(miss: impl Into<Miss>) -> RestoreError {
     let miss = miss.into();
     let remedy = match miss.code() {
@@ -55,18 +56,18 @@ pub(super) fn missed(miss: impl Into<Miss>) -> RestoreError {
     refusal(miss.code(), miss, remedy)
 }
 
-/// Where controllers stand to who wants to get in.
+/// Result of trying to authenticate with the controllers.
 pub(super) enum Door {
-    /// None is ready.
+    /// No controller is ready.
     Away,
-    /// They wait for their first login, and know no key of the point.
+    /// The controllers are waiting for their first login, and know no API key from the backup.
     New(Controller),
-    /// They take nothing that is at hand.
+    /// The controllers accept none of the available credentials.
     Shut(Controller),
     Open(Entrance),
 }
 
-/// A controller, and what it takes.
+/// A controller and a credential that it accepts.
 pub(super) struct Entrance {
     pub(super) controller: Controller,
     pub(super) by: Credential,
@@ -78,7 +79,7 @@ impl Entrance {
     }
 }
 
-/// What is to be done behind a door.
+/// Access level that an operation requires.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Need {
     Read,
@@ -88,13 +89,13 @@ pub(super) enum Need {
 pub(super) struct Reach<'t> {
     pub(super) target: &'t NeuVector,
     pub(super) cluster: Cluster,
-    /// Of the cluster.
+    /// UID of the target cluster.
     pub(super) uid: String,
-    /// Whether that is another than the point's.
+    /// Whether the target differs from the cluster that was backed up.
     is_other: bool,
-    /// All that may be known there, the best first.
+    /// API keys to try, in order of preference.
     pub(super) keys: Vec<ApiKey>,
-    /// Of the point's controllers.
+    /// Version of the controllers that were backed up.
     release: Option<Version>,
     has_entered: Cell<bool>,
 }
@@ -131,7 +132,7 @@ impl<'t> Reach<'t> {
             target.tls.over(Endpoint::default()).map_err(missed)?;
         let is_named = !target.addresses.is_empty() || target.restorer != Restorer::Person;
         let route = Route {
-            // The point's addresses may still lead to the old cluster.
+            // The addresses in the backup may still point to the old cluster.
             addresses: if is_named || is_other {
                 target.addresses.clone()
             } else {
@@ -159,7 +160,7 @@ impl<'t> Reach<'t> {
         })
     }
 
-    /// What people call it.
+    /// Returns the target's display name.
     pub(super) fn name(&self) -> String {
         format!("{}/{}", self.cluster.api.name(), self.cluster.route.namespace)
     }
@@ -168,17 +169,17 @@ impl<'t> Reach<'t> {
         self.is_other.then(|| OF_OTHER_CLUSTER.to_owned()).into_iter().collect()
     }
 
-    /// None where it is not there, or has no key.
+    /// Returns the live store Secret, or `None` if it is missing or has no keys.
     pub(super) async fn secret(&self) -> Result<Option<LiveSecret>, RestoreError> {
         Ok(self.cluster.store_secret().await?.filter(|live| !live.secret.is_empty()))
     }
 
-    /// Adds the point's keys to the live Secret, and takes none away.
+    /// Adds the backup's keys to the live Secret without removing any.
     pub(super) async fn add_keys(&self, keys: &StoreSecret) -> Result<(), RestoreError> {
         self.cluster.put_keys(keys, false).await?.map_err(clash)
     }
 
-    /// The pods, unless their images are too old.
+    /// Lists the controller pods. Fails if their images are too old.
     pub(super) async fn pods(&self) -> Result<Vec<Pod>, RestoreError> {
         let pods = self.cluster.pods().await?;
         if let Some(oldest) = pods.iter().filter_map(|pod| pod.release).min() {
@@ -227,7 +228,8 @@ impl<'t> Reach<'t> {
         if eula.awaits_first_login && !knows_a_key {
             return Ok(Door::New(controller));
         }
-        // Five wrong passwords block a user for an hour: none is tried that has no reason to be right.
+        // Five failed logins lock a user for an hour, so try only passwords that are likely to be
+        // right.
         let mut logins = Vec::from_iter(self.target.login.clone());
         let may_be_begun = logins.is_empty()
             && !knows_a_key
@@ -245,12 +247,12 @@ impl<'t> Reach<'t> {
         Ok(Door::Shut(controller))
     }
 
-    /// Whether this restore, or one that was cut off, has made the first login.
+    /// Returns whether this restore, or an interrupted one, performed the first login.
     pub(super) fn has_entered(&self) -> bool {
         self.has_entered.get()
     }
 
-    /// The bootstrap password, and what a restore makes of it.
+    /// Returns the bootstrap password and the password that a restore changes it to.
     async fn bootstrap(&self) -> Result<Option<[Zeroizing<String>; 2]>, RestoreError> {
         let both = |first: Zeroizing<String>| {
             let changed = [&first, AFTER_BOOTSTRAP].concat().into();
@@ -259,7 +261,7 @@ impl<'t> Reach<'t> {
         Ok(self.cluster.bootstrap_password().await?.map(both))
     }
 
-    /// Goes through a door, by the first login if that is what it waits for.
+    /// Returns a session, performing the first login if the controllers are waiting for it.
     pub(super) async fn enter(&self, door: Door) -> Result<Entrance, RestoreError> {
         match door {
             Door::Open(entrance) => Ok(entrance),
@@ -283,7 +285,7 @@ impl<'t> Reach<'t> {
         }
     }
 
-    /// Why nothing can be done at a door that is not open.
+    /// Returns the error for controllers that cannot be accessed.
     pub(super) fn closed(&self, door: &Door) -> RestoreError {
         match door {
             Door::Away => refusal(
@@ -309,7 +311,8 @@ impl<'t> Reach<'t> {
         }
     }
 
-    /// All that the controllers have, unless they are too old. `known`: keys that they may have.
+    /// Exports the live configuration. Fails if the controllers are too old. `known` has the keys
+    /// that they may have.
     pub(super) async fn export(
         &self,
         entrance: &Entrance,
@@ -325,7 +328,7 @@ impl<'t> Reach<'t> {
         Ok((export, doubt))
     }
 
-    /// The same through a door, which is left again.
+    /// Logs in, exports the live configuration, and logs out.
     pub(super) async fn export_by(
         &self,
         door: Door,
@@ -338,7 +341,7 @@ impl<'t> Reach<'t> {
     }
 }
 
-/// The live Secret has another key under a number of the point's.
+/// Returns the error for a key number that has different keys in the live Secret and the backup.
 pub(super) fn clash(number: u32) -> RestoreError {
     let words = format!(
         "key {number} of the live store Secret differs from key {number} in the backup; nothing \

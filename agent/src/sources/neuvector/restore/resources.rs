@@ -1,5 +1,7 @@
-//! The objects of the cluster that belong to a whole NeuVector. At the end of an import it removes the policy of custom
-//! resources that are not there, so they come back before it. What is there already stays: it is the newer.
+//! Restores the Kubernetes objects that belong to a full NeuVector restore.
+//!
+//! At the end of an import, NeuVector removes the policy of custom resources that do not exist, so
+//! they are restored first. Existing objects are kept because they are newer.
 
 use std::sync::Arc;
 
@@ -17,14 +19,15 @@ use crate::restore::{
     Action, Choice, ItemReport, Outcome, Part, Policy, Request, RestoreError, Run,
 };
 
-/// Which objects, and when.
+/// Restore phase, relative to the import, which determines the objects to restore.
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) enum Turn {
-    /// Its namespace, and the point's custom resources with their definitions.
+    /// The namespace, and the backup's custom resources with their CRDs.
     Before,
-    /// What it is set up from. Earlier, controllers that are replaced could begin with another admin's password.
+    /// The initial configuration. If it were restored earlier, replaced controllers could start
+    /// with a different admin password.
     After,
-    /// The custom resources of a later point, in place of those of `Before`.
+    /// The custom resources of a later backup, which replace those from `Before`.
     Later,
 }
 
@@ -35,17 +38,17 @@ pub(super) fn wanted_later() -> Wanted {
     })
 }
 
-/// Objects of one point.
+/// The Kubernetes objects to restore from one backup.
 pub(super) struct Resources<'a> {
     pub(super) point: &'a OpenedPoint,
     pub(super) reach: &'a Reach<'a>,
-    /// Where NeuVector was.
+    /// The installation that was backed up.
     pub(super) installation: &'a Installation,
     pub(super) turn: Turn,
 }
 
 impl Resources<'_> {
-    /// None where the point has no such object.
+    /// Plans the restore. Returns `None` if the backup has no matching objects.
     async fn plan(&self) -> Result<Option<Objects<'_>>, RestoreError> {
         let (was, is) = (&*self.installation.route.namespace, &self.reach.cluster.route.namespace);
         let mut globs = match self.turn {
@@ -89,7 +92,7 @@ impl Resources<'_> {
             objects => objects?,
         };
         for object in &mut objects.plan.objects {
-            // A definition that is there belongs to the chart that is installed.
+            // An existing CRD belongs to the installed chart.
             let stays = object.action == Action::Overwrite && !object.path.starts_with(GROUP);
             if stays || object.was_ending() {
                 object.action = Action::Skip;
@@ -98,7 +101,7 @@ impl Resources<'_> {
         Ok(Some(objects))
     }
 
-    /// Those that are not there as they should be.
+    /// Returns plan lines for the objects that will be written or refused.
     pub(super) async fn lines(&self) -> Result<Vec<Line>, RestoreError> {
         let Some(objects) = self.plan().await? else { return Ok(Vec::new()) };
         let when = match self.turn {
@@ -121,7 +124,8 @@ impl Resources<'_> {
         Ok(planned.map(line).collect())
     }
 
-    /// Plans anew, for another target may have been faster; and tells of what it wrote or could not.
+    /// Restores the objects, and reports those that were written or failed. Plans again first,
+    /// because another target may have restored them already.
     pub(super) async fn restore(&self, run: &Run<'_>) -> Result<Vec<ItemReport>, RestoreError> {
         let Some(mut objects) = self.plan().await? else { return Ok(Vec::new()) };
         objects.apply(run).await?;

@@ -1,6 +1,8 @@
-//! Controllers that have started with the point's store Secret. One that starts first makes a key of its own and seals
-//! its certificates under it: when that Secret is then swapped, all seems well until the next start, after which its
-//! webhooks stay down.
+//! Ensures that the controllers start with the backup's store Secret.
+//!
+//! A controller that starts without it generates its own key and encrypts its certificates with
+//! that key. If the Secret is then replaced, the controller works until its next restart, after
+//! which its webhooks stay down.
 
 use std::time::{Duration, Instant};
 
@@ -14,10 +16,10 @@ use crate::archives::{Miss, refusal};
 use crate::restore::{RestoreError, Run};
 
 const PAUSE: Duration = Duration::from_millis(500);
-/// The webhooks come up a little after the API.
+/// How long to wait for the webhooks, which start shortly after the API.
 const WEBHOOKS_MAX: Duration = Duration::from_secs(20);
 
-/// Whether pods may have started with other keys than these.
+/// Returns whether pods may have started with keys other than `keys`.
 pub(super) fn were_faster(pods: &[Pod], live: Option<&LiveSecret>, keys: &StoreSecret) -> bool {
     live.is_none_or(|live| {
         live.secret.union(keys).is_err() || pods.iter().any(|pod| pod.made < live.written)
@@ -25,7 +27,7 @@ pub(super) fn were_faster(pods: &[Pod], live: Option<&LiveSecret>, keys: &StoreS
 }
 
 impl Reach<'_> {
-    /// Whether the webhooks of every ready pod answer; where addresses were named, those at each of these will do.
+    /// Returns whether the webhooks respond at every configured address, or on every ready pod.
     pub(super) async fn have_webhooks(&self, pods: &[Pod]) -> bool {
         let all = async |addresses: Vec<&String>| {
             let answers =
@@ -36,7 +38,8 @@ impl Reach<'_> {
             || all(pods.iter().filter_map(|pod| pod.address.as_ref()).collect()).await
     }
 
-    /// Where no controller is ready: puts the keys where they will find them, and waits for them.
+    /// Writes the keys to the store Secret and waits for the controllers to start. Used when none
+    /// is ready.
     pub(super) async fn await_start(
         &self,
         keys: Option<&StoreSecret>,
@@ -49,7 +52,7 @@ impl Reach<'_> {
         let is_coming = self.cluster.is_wanted().await? || !self.pods().await?.is_empty();
         let is_short = self.secret().await?.is_some_and(|live| live.secret.is_too_short());
         match put {
-            // Only controllers that run can tell whether anything is sealed under the other key.
+            // Only running controllers can show whether any data is encrypted with the other key.
             Err(number) if !is_coming || is_short => Err(clash(number)),
             _ if is_coming => self.await_pods(&[], run).await,
             _ => Err(refusal(
@@ -61,7 +64,8 @@ impl Reach<'_> {
         }
     }
 
-    /// Has empty controllers run with these keys, and with their webhooks. Says whether they were replaced for that.
+    /// Ensures that empty controllers run with these keys and with working webhooks. Returns
+    /// whether their pods were replaced.
     pub(super) async fn settle(
         &self,
         keys: Option<&StoreSecret>,
@@ -80,7 +84,7 @@ impl Reach<'_> {
         Ok(!is_well)
     }
 
-    /// Replaces all pods at once: in a rolling restart their state would live on.
+    /// Replaces all pods at once, because their state would survive a rolling restart.
     pub(super) async fn replace(&self, run: &Run<'_>) -> Result<(), RestoreError> {
         run.may_go_on().await?;
         let old = self.pods().await?;
@@ -109,7 +113,7 @@ impl Reach<'_> {
         Ok(true)
     }
 
-    /// Until a controller answers, and none of `old` is left.
+    /// Waits until a controller responds and none of the `old` pods remains.
     async fn await_pods(&self, old: &[Pod], run: &Run<'_>) -> Result<(), RestoreError> {
         let began = Instant::now();
         run.progress.waits(&format!(

@@ -1,5 +1,6 @@
-//! All of a point's configuration in place of what the controllers have: the Secret, the custom resources, the import,
-//! a second export that judges it, and what is newer.
+//! Full NeuVector restore, which replaces the entire configuration. It restores the store Secret
+//! and custom resources, runs the import, verifies it with a second export, and then restores newer
+//! custom resources.
 
 mod plan;
 
@@ -21,16 +22,17 @@ use crate::restore::{
 };
 pub(super) use plan::plan;
 
-/// An import that misses a lock says `done`, and one that fails stays half done.
+/// Maximum number of import attempts. An import that fails to get a lock still reports `done`, and
+/// a failed import stays partially applied.
 const IMPORTS_MAX: u32 = 3;
 
-/// What the controllers have.
+/// State of the target controllers.
 enum Found {
-    /// None is ready.
+    /// No controller is ready.
     Away,
-    /// They wait for their first login, before which nobody can look.
+    /// The controllers cannot be inspected until the first login.
     Unseen,
-    /// Nothing that people made.
+    /// The controllers have no user-created configuration.
     Empty(Export),
     State(Export),
 }
@@ -39,11 +41,11 @@ pub(in super::super) struct Whole<'p> {
     past: Past<'p>,
     reach: Reach<'p>,
     found: Found,
-    /// The Secret and the keys.
+    /// Plan lines for the Secret and the keys.
     lines: Vec<Line>,
     objects: Vec<Line>,
     warnings: Vec<String>,
-    /// Whether the cluster has no custom resource of NeuVector.
+    /// Whether the cluster has no NeuVector custom resources.
     lacks_resources: bool,
     later: Option<Arc<OpenedPoint>>,
     report: Report,
@@ -54,7 +56,7 @@ impl Whole<'_> {
         Resources { point, reach: &self.reach, installation: &self.past.installation, turn }
     }
 
-    /// Looks at controllers that were not seen when the plan was made, which took them for empty.
+    /// Inspects controllers that the plan could not inspect and assumed to be empty.
     async fn look_into(&mut self) -> Result<(), RestoreError> {
         let door = self.reach.door(Need::Write).await?;
         let was_new = matches!(door, Door::New(_));
@@ -68,7 +70,7 @@ impl Whole<'_> {
         }
     }
 
-    /// What of an export is not as the point has it.
+    /// Returns the keys in which an export differs from the backup.
     async fn unlike(&self, found: &Export) -> Result<Vec<ItemReport>, RestoreError> {
         Ok(self.judged(found).await?.items)
     }
@@ -99,7 +101,7 @@ impl Whole<'_> {
         Ok(report)
     }
 
-    /// Imports until a second export is as the point has it.
+    /// Imports, with retries, until a verification export matches the backup.
     async fn import(&self, run: &Run<'_>) -> Result<Report, RestoreError> {
         let (export, mut notes) = (&self.past.backup.export, Vec::new());
         let (was_empty, live) = match &self.found {
@@ -113,7 +115,7 @@ impl Whole<'_> {
         loop {
             let mut door = self.reach.door(Need::Write).await?;
             if attempt > 1 && !matches!(door, Door::Open(_)) {
-                // It purged the users and the keys, and did not come to write them.
+                // The import purged the users and API keys, and failed before writing the new ones.
                 if !was_empty {
                     return Err(shut_out(&notes));
                 }
@@ -158,8 +160,9 @@ impl Whole<'_> {
         }
     }
 
-    /// NeuVector hears of custom resources by its webhook, which starts anew after an import; and it reads all of them
-    /// at the end of an import, even of nothing.
+    /// Makes NeuVector reload its custom resources by running an empty import. NeuVector normally
+    /// learns of them through its webhook, which restarts after an import, but it also reads all of
+    /// them at the end of every import.
     async fn have_resources_read(&self) -> Result<(), RestoreError> {
         let entrance = self.reach.enter(self.reach.door(Need::Write).await?).await?;
         let ending = async {
@@ -305,7 +308,7 @@ impl Part for Whole<'_> {
         Box::pin(async move {
             match &mut self.found {
                 Found::Unseen => self.look_into().await?,
-                // People may have looked at the plan for long.
+                // Export again, because the user may have spent a long time reviewing the plan.
                 Found::State(live) if self.lines.iter().any(|line| line.action.writes()) => {
                     let door = self.reach.door(Need::Write).await?;
                     *live = self.reach.export_by(door, &self.past.backup.export).await?.0;

@@ -1,4 +1,5 @@
-//! What is done with one secret, from what the point has of it and what Vault has now. Pure.
+//! Decides how to restore one Vault secret by comparing its backed-up and live state. Performs no
+//! I/O.
 
 use std::collections::BTreeMap;
 
@@ -9,24 +10,28 @@ use serde_json::value::RawValue;
 use crate::archives::Line;
 use crate::restore::{Action, LeftOut, Policy};
 
-/// A secret that is gone gets its versions back under their numbers, if that takes no more writes than these.
+/// A missing secret is restored with its original version numbers if it has at most this many
+/// versions.
 const REPLAYED_MAX: u64 = 256;
 
-/// A secret as Vault has it now.
+/// The live state of a secret in Vault.
 #[derive(Clone, Default)]
 pub(super) struct Live {
-    /// The number that the next write has to name; 0 where there never was one, or the engine keeps none.
+    /// Current version, which the next write passes for check-and-set. 0 if the secret never had a
+    /// version or the engine is unversioned.
     pub(super) current: u64,
-    /// None where it is not there, or its newest version is deleted.
+    /// `None` if the secret is missing or its newest version is deleted.
     pub(super) data: Option<Box<RawValue>>,
     pub(super) custom_metadata: BTreeMap<String, String>,
-    /// None where it has no metadata, or the token may not read that.
+    /// Version retention settings. `None` if the secret has no metadata or the token cannot read
+    /// it.
     pub(super) keeping: Option<Keeping>,
-    /// Whether its engine answers each number as the nearest float, whatever it has stored.
+    /// Whether the engine returns every number as the nearest float, regardless of the stored
+    /// value.
     pub(super) is_rounded: bool,
 }
 
-/// The same with each number as its nearest float.
+/// Returns `data` with every number converted to the nearest float.
 fn rounded(data: &RawValue) -> Option<Box<RawValue>> {
     fn round(value: &mut Value) {
         match value {
@@ -42,7 +47,7 @@ fn rounded(data: &RawValue) -> Option<Box<RawValue>> {
 }
 
 impl Live {
-    /// Its own fields and those of `data`, as its engine would answer both.
+    /// Returns the live data and `data`, both as the engine would return them.
     fn beside(&self, data: Option<&RawValue>) -> [Option<Box<RawValue>>; 2] {
         let answered = |data: &RawValue| {
             self.is_rounded.then(|| rounded(data)).flatten().unwrap_or_else(|| data.to_owned())
@@ -57,7 +62,7 @@ impl Live {
         }
     }
 
-    /// What of its metadata is otherwise than a secret's, as far as it is known.
+    /// Lists the parts of the live metadata that are known to differ from `secret`.
     pub(super) fn other_metadata(&self, secret: &Secret) -> Vec<String> {
         let is_kept_otherwise = self.keeping.is_some_and(|keeping| keeping != secret.keeping);
         let parts = [
@@ -68,32 +73,36 @@ impl Live {
     }
 }
 
-/// One call.
+/// One write request to a KV engine.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(super) enum Write {
-    /// The value of this version of the point, or an empty one where it has none, on top of that version of Vault.
+    /// Writes the backed-up `version`, or an empty value if it has no data, on top of the live
+    /// version `after`.
     Data {
         version: u64,
         after: u64,
     },
     Delete(Vec<u64>),
     Destroy(Vec<u64>),
-    /// How versions are kept while they are written, where the token may say so.
+    /// Sets temporary retention settings while the versions are written, if the token is allowed
+    /// to.
     Meanwhile(Keeping),
-    /// The custom metadata, and how the secret keeps its versions.
+    /// Writes the custom metadata and the version retention settings.
     Metadata,
 }
 
 pub(super) struct Decision {
     pub(super) line: Line,
     pub(super) writes: Vec<Write>,
-    /// Whether the metadata is to be as the point has it.
+    /// Whether the metadata must match the backup.
     pub(super) has_metadata: bool,
-    /// Of versions that are written again, the first with a value: an engine that keeps fewer loses that one first.
+    /// The oldest replayed version that has a value. An engine that keeps fewer versions drops it
+    /// first.
     pub(super) oldest: Option<u64>,
 }
 
-/// `version`: the one that was asked for. `is_versioned`: whether the engine that it goes to keeps versions.
+/// Decides how to restore a secret. `version` is the requested version, and `is_versioned` is
+/// whether the target engine keeps versions.
 pub(super) fn decide(
     (path, secret): (&str, &Secret),
     version: Option<u64>,
@@ -177,13 +186,15 @@ pub(super) fn decide(
     decision
 }
 
-/// Every version under its number. The newest is there before anything needs other rights than to write it.
+/// Returns the writes that recreate every version under its original number. The newest version is
+/// written before any step that needs more than write permission.
 fn replay(secret: &Secret) -> Vec<Write> {
     let numbers = || 1..=secret.current;
     let state =
         |number| secret.version(Some(number)).map_or(State::Destroyed, |version| version.state);
     let those = |wanted| Some(numbers().filter(|n| state(*n) == wanted).collect::<Vec<_>>());
-    // Room for all, however few it or its engine keeps by now; and an end for those alone that had one.
+    // Raise `max_versions` to fit all versions, even if the secret or its engine keeps fewer now.
+    // Set an expiry only on versions that had one.
     let room = u32::try_from(secret.versions.len()).unwrap_or(u32::MAX);
     let mut meanwhile = Keeping { max_versions: room, ..Keeping::default() };
     let mut writes: Vec<Write> =

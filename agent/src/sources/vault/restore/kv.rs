@@ -1,4 +1,4 @@
-//! The API of Vault's key-value engines, with versions and without.
+//! Client for Vault's KV secrets engines, versions 1 and 2.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,20 +13,20 @@ use super::decide::{Live, Write};
 use crate::archives::{Answer, Server, ServerError, Token};
 use crate::sources::vault::api::length;
 
-/// A new engine with versions takes a moment before it serves.
+/// Retry policy for a newly mounted KV version 2 engine, which is briefly unavailable.
 const UPGRADE: ConstantBuilder =
     ConstantBuilder::new().with_delay(Duration::from_millis(100)).with_max_times(150);
 
-/// What is at the path of a mount of the point.
+/// The live state of a mount path from the backup.
 #[derive(Clone)]
 pub(super) enum Found {
-    /// With its own path, which may be above.
+    /// A KV engine. Its mount path may be a parent of the backed-up path.
     Engine {
         path: String,
         is_versioned: bool,
     },
     Nothing,
-    /// Why nothing can be written there.
+    /// The path cannot be written, for the given reason.
     Unfit(String),
 }
 
@@ -55,16 +55,16 @@ struct Settings {
     custom_metadata: Option<BTreeMap<String, String>>,
 }
 
-/// A Vault, with the token that secrets are written by.
+/// A Vault server and the token for writing secrets.
 pub(super) struct Kv {
     pub(super) server: Server,
     pub(super) token: Token,
 }
 
-/// Where a secret is.
+/// The location of a secret.
 pub(super) struct Place {
     pub(super) mount: String,
-    /// Within it.
+    /// Path within the mount.
     pub(super) path: String,
     pub(super) is_versioned: bool,
 }
@@ -78,7 +78,7 @@ impl Place {
     }
 }
 
-/// The path of its namespace, and its own in there without the last `/`.
+/// Returns a mount's namespace, and its path within that namespace without the trailing `/`.
 fn within_namespace(mount: &Mount) -> (&str, &str) {
     let own = mount.path.strip_prefix(&mount.namespace).unwrap_or(&mount.path);
     (&mount.namespace, own.trim_end_matches('/'))
@@ -106,7 +106,8 @@ impl Kv {
 
     pub(super) async fn find(&self, mount: &Mount) -> Result<Found, ServerError> {
         let (whole, (namespace, own)) = (&mount.path, within_namespace(mount));
-        // Whoever has any right below a mount may ask this. Of one that is not there it says the same as to others.
+        // Any token with a permission under the mount can read this endpoint. A missing mount gives
+        // the same response as a denied request.
         let answer = self.get(&format!("{namespace}sys/internal/ui/mounts/{own}")).await?;
         if answer.status.is_client_error() {
             let all = self.get(&format!("{namespace}sys/mounts")).await?.json::<Data<Value>>();
@@ -140,7 +141,7 @@ impl Kv {
 
     pub(super) async fn read(&self, place: &Place) -> Result<Live, ServerError> {
         let answer = self.get(&place.of("data")).await?;
-        // Of a deleted version it is 404, too, and tells its number.
+        // A deleted version also returns 404, but the body has its version number.
         let found = match (answer.is_not_found(), place.is_versioned) {
             (true, true) => answer.body::<Data<Versioned>>().ok(),
             (true, false) => None,
@@ -168,7 +169,7 @@ impl Kv {
         Ok(live)
     }
 
-    /// Whether it still knows this version of a secret, deleted or not.
+    /// Returns whether the engine still has this version of a secret, even if it is deleted.
     pub(super) async fn knows(&self, place: &Place, version: u64) -> Result<bool, ServerError> {
         let request = self.server.request(http::Method::GET, &place.of("data"), Some(&self.token));
         let answer = request.query("version", version).send().await?;

@@ -1,5 +1,5 @@
-//! Bringing the nodes of a Vault to serve: the first is initialised, the others join it, and each is unsealed, however
-//! often it seals itself on the way.
+//! Brings Vault nodes into service: initializes the first, joins the others to it, and unseals each
+//! node as often as it seals itself.
 
 use std::time::{Duration, Instant};
 
@@ -14,13 +14,13 @@ use crate::archives::{Miss, ServerError, refusal};
 use crate::restore::RestoreError;
 
 pub(super) const PAUSE: Duration = Duration::from_millis(250);
-/// A node that joins takes its keys, and opens seconds later.
+/// How long to wait after submitting keys. A joining node accepts them but unseals seconds later.
 const OPENING: Duration = Duration::from_secs(10);
-/// Active, standby, and the paid edition's standby that answers reads.
+/// Health status codes of active, standby and Enterprise performance standby nodes.
 const SERVING: [u16; 3] = [200, 429, 473];
 
-/// Makes a Vault that holds nothing, with as many keys as the snapshot has: with other counts it would refuse the
-/// snapshot's keys until its process is started again.
+/// Initializes an empty Vault with the snapshot's share count and threshold. With other values,
+/// Vault would reject the snapshot's keys until it is restarted.
 pub(super) async fn initialise(node: &Node, seal: &Seal) -> Result<KeyFile, ServerError> {
     #[derive(Deserialize)]
     struct Made {
@@ -41,7 +41,8 @@ pub(super) async fn initialise(node: &Node, seal: &Seal) -> Result<KeyFile, Serv
     })
 }
 
-/// Whether it took them. An unsealer may be giving it others at the same time, and then it takes neither.
+/// Submits unseal keys and returns whether the node accepted them. If an unsealer submits other
+/// keys at the same time, the node accepts neither set.
 async fn give(node: &Node, keys: &KeyFile) -> Result<bool, ServerError> {
     let mut standing: Standing =
         node.server.post("sys/unseal", None, &json!({"reset": true})).await?.json()?;
@@ -51,7 +52,8 @@ async fn give(node: &Node, keys: &KeyFile) -> Result<bool, ServerError> {
     Ok(standing.progress == 0)
 }
 
-/// One look at a node, and what it needs next. `leader`: where the others reach that one.
+/// Checks a node and performs its next step. `leader` is the address at which other nodes reach the
+/// leader.
 async fn advance(
     node: &mut Node,
     keys: &[&KeyFile],
@@ -98,7 +100,8 @@ async fn advance(
     }
 }
 
-/// Follows all of them until all serve at one time. Each set of keys is tried on those that are sealed.
+/// Advances all nodes until they are all serving at the same time. Tries each set of keys on sealed
+/// nodes.
 pub(super) async fn follow(
     nodes: &mut [Node],
     keys: &[&KeyFile],

@@ -1,5 +1,5 @@
-//! All that is found out of a Vault that serves before its state is replaced: which one it is, who may do it, what it
-//! holds now, and whether it will open afterwards.
+//! Preflight checks before the state of a running Vault is replaced: its identity, the token's
+//! permissions, its current data, and whether it can be unsealed afterward.
 
 use std::time::Duration;
 
@@ -13,19 +13,20 @@ use super::reach::{Reach, is_same};
 use crate::archives::{Miss, Patience, Server, Token, blocking, refusal};
 use crate::restore::RestoreError;
 
-/// Within so long a listener wants all of a request, unless its config says otherwise.
+/// Default `http_read_timeout` of a Vault listener, which limits the time to upload a request.
 pub(super) const READ_TIMEOUT: Duration = Duration::from_secs(30);
-/// Bytes a second: what a busy Vault takes in, and what none does.
+/// Upload rates in bytes per second: one that a busy Vault achieves, and one that no Vault does.
 const RATES: [u64; 2] = [8 << 20, 400 << 20];
 
-/// A state, and what its keys showed of it, if they were at hand.
+/// A Vault snapshot, with its decrypted contents if the unseal keys are available.
 pub(super) struct Seen {
     pub(super) outline: Outline,
     pub(super) opened: Option<Opened>,
 }
 
 impl Seen {
-    /// Keys that are not its are no error; a state that does not open under its own is.
+    /// Tries to decrypt a snapshot. Wrong keys are not an error, but a snapshot that fails to
+    /// decrypt with its own keys is.
     pub(super) async fn of(outline: Outline, reach: &Reach) -> Result<Self, agent_archive::Flaw> {
         let keys = reach.keys.clone();
         blocking(move || match outline.open(&keys) {
@@ -40,7 +41,7 @@ impl Seen {
     }
 }
 
-/// The leader's state as it is now, and the leader.
+/// Takes a snapshot from the leader, and returns it with the leader.
 pub(super) async fn snapshot(reach: &Reach, token: &Token) -> Result<(Outline, Server), Miss> {
     let take = async |stall| {
         let (active, directory) = (reach.nodes.active().await?, std::env::temp_dir());
@@ -50,19 +51,19 @@ pub(super) async fn snapshot(reach: &Reach, token: &Token) -> Result<(Outline, S
     Patience::briefly(take).await
 }
 
-/// A Vault that can take the point's state.
+/// A running Vault that passed the preflight checks.
 pub(super) struct Serving {
     pub(super) now: Seen,
     pub(super) token: Token,
     pub(super) is_same: bool,
-    /// Whether other unseal keys open it afterwards.
+    /// Whether Vault needs different unseal keys after the restore.
     pub(super) changes_keys: bool,
-    /// Those that the token may use, the gentler first.
+    /// Restore endpoints that the token may use, with the non-forced one first.
     pub(super) paths: Vec<&'static str>,
     pub(super) read_timeout: Option<Duration>,
 }
 
-/// Refuses nodes that could never open the point's state.
+/// Fails if a node's storage backend or seal type is incompatible with the snapshot.
 pub(super) fn require_seal(nodes: &[Node], past: &Outline) -> Result<(), RestoreError> {
     for Node { server, standing } in nodes {
         let (address, storage, seal) = (server.address(), &standing.storage_type, &standing.seal);
@@ -118,7 +119,7 @@ pub(super) async fn look(
     reach.require_known_token(&active.server).await?;
     let (token, may_update) = rights(reach, &active.server, is_same).await?;
     let (outline, leader) = snapshot(reach, &token).await?;
-    // What it holds is kept as it is, also where it is damaged.
+    // The current state is saved as it is, even if it is damaged.
     let now = Seen::of(outline.clone(), reach).await.unwrap_or(Seen { outline, opened: None });
 
     let (seal, is_other_generation) =
@@ -163,7 +164,8 @@ fn too_weak(path: &str) -> RestoreError {
     )
 }
 
-/// The first token that may take a snapshot and restore one, with whether it may without force, and with.
+/// Returns the first token that can take and restore snapshots, and whether it can restore without
+/// and with force.
 async fn rights(
     reach: &Reach,
     server: &Server,
@@ -176,7 +178,7 @@ async fn rights(
             Some([true, gently, by_force]) if gently || by_force => {
                 return Ok((token.clone(), [gently, by_force]));
             }
-            // Without the default policy it cannot ask, and Vault will say.
+            // Without the default policy, a token cannot query its capabilities. Try it anyway.
             None if reach.given_token().is_some() => return Ok((token.clone(), [true; 2])),
             Some(_) | None => {}
         }
@@ -184,7 +186,7 @@ async fn rights(
     Err(too_weak(SNAPSHOT))
 }
 
-/// The longest of its listeners', where the token may read the config.
+/// Returns the longest read timeout of the listeners, if the token can read the configuration.
 async fn read_timeout(server: &Server, token: &Token) -> Option<Duration> {
     let config: Value =
         server.get("sys/config/state/sanitized", Some(token)).await.ok()?.json().ok()?;
@@ -195,11 +197,12 @@ async fn read_timeout(server: &Server, token: &Token) -> Option<Duration> {
     };
     let all: Option<Vec<Duration>> =
         config["data"]["listeners"].as_array()?.iter().map(of).collect();
-    // None at all is said by 0.
+    // Zero means no timeout.
     all?.into_iter().map(|limit| if limit.is_zero() { READ_TIMEOUT * 120 } else { limit }).max()
 }
 
-/// Refuses a state that cannot arrive in time; of one that may not, says so. `limit`: the listener's, if it is known.
+/// Fails if the snapshot cannot be uploaded in time, and returns a warning if it might not be.
+/// `limit` is the listener's read timeout, if known.
 pub(super) fn check_size(
     bytes: u64,
     limit: Option<Duration>,

@@ -1,5 +1,5 @@
-//! Files with unseal keys that a restore leaves on this machine: for their owner alone, whole or not there, and
-//! durable before Vault depends on them.
+//! Writes the local unseal key files of a restore. They are readable only by their owner, written
+//! atomically, and synced to disk before Vault depends on them.
 
 use std::io::{self, Write};
 use std::path::{Path, PathBuf};
@@ -11,7 +11,7 @@ use crate::archives::refusal;
 use crate::restore::RestoreError;
 use crate::shown;
 
-/// One that has its place, and no name yet.
+/// A temporary file in the destination directory that is renamed when it is finished.
 pub(super) struct Private {
     file: NamedTempFile,
     path: PathBuf,

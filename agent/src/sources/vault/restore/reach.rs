@@ -1,4 +1,5 @@
-//! Where a restore goes, and what it has to get in there: what was given, what the cluster has, what the point has.
+//! Resolves the addresses, tokens and unseal keys for a Vault restore from the user's options, the
+//! Kubernetes cluster and the backup.
 
 use agent_archive::vault::{Keys, Outline};
 use proto_types::Code;
@@ -14,17 +15,17 @@ use crate::shown::plain;
 
 pub(super) struct Reach {
     pub(super) nodes: Nodes,
-    /// Only where the Vault is reached by an AppBinding, or one is named: a drill at another address leaves the
-    /// cluster's keys alone.
+    /// Set only if Vault is reached through an AppBinding or one was specified, so that a drill
+    /// against another address does not change the cluster's keys.
     pub(super) cluster: Option<Cluster>,
-    /// What its unsealer has now.
+    /// The unsealer's current keys.
     pub(super) of_unsealer: Option<Keys>,
-    /// Those of the point, those that were given, and the unsealer's.
+    /// Keys from the backup, the user and the unsealer.
     pub(super) keys: Keys,
     pub(super) of_point: KeyFile,
-    /// Tokens that may be the target's, as it is now.
+    /// Tokens that may be valid for the target's current state.
     live: Vec<Token>,
-    /// Tokens of the point's state.
+    /// Tokens that are valid for the backed-up state.
     past: Vec<Token>,
     is_token_given: bool,
     may_be_another: bool,
@@ -37,7 +38,8 @@ pub(super) fn of_cluster(failure: &ApiFailure) -> RestoreError {
 }
 
 impl Reach {
-    /// `needs_cluster`: whether a point's AppBinding has to be there.
+    /// Resolves the target. `needs_cluster` is whether the AppBinding recorded in the backup must
+    /// exist.
     pub(super) async fn of(
         vault: &Vault,
         share: &Share<'_>,
@@ -90,7 +92,8 @@ impl Reach {
         })
     }
 
-    /// Refuses another Vault than the point's, unless that was asked for. Says whether it is the same.
+    /// Fails if the target is not the Vault that was backed up, unless the user allowed that.
+    /// Returns whether it is the same Vault.
     pub(super) fn require_same(&self, node: &Server, is_same: bool) -> Result<bool, RestoreError> {
         if is_same || self.may_be_another {
             return Ok(is_same);
@@ -110,7 +113,7 @@ impl Reach {
         self.live.first().filter(|_| self.is_token_given)
     }
 
-    /// Refuses a token that was given and is none, as one that was left in the environment.
+    /// Fails if the user's token is invalid, such as a stale one in the environment.
     pub(super) async fn require_known_token(&self, server: &Server) -> Result<(), RestoreError> {
         let Some(token) = self.given_token() else { return Ok(()) };
         match server.get("auth/token/lookup-self", Some(token)).await?.ok() {
@@ -130,7 +133,8 @@ impl Reach {
         binding.is_some_and(|of| of.service.is_some() && of.endpoint.address == endpoint.address)
     }
 
-    /// Those to try before anything is changed. Who gives one gets no other, and another Vault none of the point's.
+    /// Returns the tokens to try before the restore. A token from the user is the only candidate,
+    /// and tokens from the backup are never sent to a different Vault.
     pub(super) fn tokens(&self, is_same: bool) -> Vec<&Token> {
         match self.is_token_given {
             true => self.live.iter().take(1).collect(),
@@ -138,12 +142,12 @@ impl Reach {
         }
     }
 
-    /// Those to try once the point's state is there.
+    /// Returns the tokens to try after the state is restored.
     pub(super) fn tokens_after(&self) -> impl Iterator<Item = &Token> {
         self.past.iter().chain(&self.live)
     }
 
-    /// What a safety file says of where it is from.
+    /// Returns the origin to record in a safety file.
     pub(super) fn origin(&self, outline: Option<&Outline>) -> Origin {
         Origin {
             vault: self.nodes.endpoints.clone(),
@@ -154,7 +158,8 @@ impl Reach {
     }
 }
 
-/// Whether a node is of the Vault with this id, or, where no keys told that, with this name.
+/// Returns whether a node belongs to the Vault with this cluster ID, or with this cluster name if
+/// the ID is unknown for lack of keys.
 pub(super) fn is_same(standing: &Standing, id: Option<&str>, name: Option<&str>) -> bool {
     match id {
         Some(id) => standing.cluster_id == id,
@@ -162,7 +167,7 @@ pub(super) fn is_same(standing: &Standing, id: Option<&str>, name: Option<&str>)
     }
 }
 
-/// `wants_each`: whether each node matters, and not any.
+/// Resolves the node endpoints. `wants_each` is whether every node is needed, rather than any one.
 async fn nodes(
     vault: &Vault,
     origin: &Origin,
@@ -182,7 +187,7 @@ async fn nodes(
         let (own, tls) = (cluster.binding.endpoint.clone(), cluster.binding.tls_secret.as_deref());
         let own = cluster.with_tls(own, tls).await.map_err(|failure| of_cluster(&failure))?;
         endpoint = Endpoint { ca: own.ca.clone().or(endpoint.ca), ..own };
-        // A Service leads to no pod that is sealed.
+        // A Service does not route to sealed pods.
         if wants_each
             && vault.addresses.is_empty()
             && addresses.iter().all(|at| *at == endpoint.address)

@@ -1,5 +1,5 @@
-//! Chosen secrets back into a Vault that runs: read out of the point's snapshot on this machine, and written by the
-//! API, each on top of the version that the plan saw.
+//! Restores selected secrets into a running Vault. They are decrypted locally from the snapshot and
+//! written through the API, with check-and-set against the version seen during planning.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,11 +19,11 @@ use crate::restore::{
     Run, SafetyFile, Step,
 };
 
-/// What a safety file has in place of a snapshot.
+/// File that a safety file contains instead of a snapshot.
 pub(super) const FILE: &str = "secrets.json";
 const CALLS_AT_ONCE: usize = 8;
 
-/// Secrets with their values, and their mounts.
+/// Selected secrets with their values and mounts.
 #[derive(Default, Serialize, Deserialize)]
 struct Chosen {
     cluster_id: Option<String>,
@@ -45,10 +45,11 @@ pub(super) struct Secrets<'p> {
     kv: Kv,
     version: Option<u64>,
     cluster_id: String,
-    /// Whether it is the point's Vault.
+    /// Whether the target is the Vault that was backed up.
     is_own: bool,
     mounts: Vec<Mount>,
-    /// Of mounts: those that are made, and those of which nothing can be chosen. With why one could not be made.
+    /// Plan lines for mounts to create and mounts that cannot be restored individually, each with
+    /// the error if creation failed.
     lines: Vec<(Line, Option<String>)>,
     secrets: Vec<One>,
 }
@@ -77,7 +78,7 @@ async fn choose(share: &Share<'_>, reach: &Reach) -> Result<Chosen, RestoreError
     .await?)
 }
 
-/// `kept`: the secrets of a safety file.
+/// Plans the restore. `kept` holds the secrets from a safety file.
 pub(super) async fn plan<'p>(
     vault: &Vault,
     share: Share<'p>,
@@ -100,7 +101,7 @@ pub(super) async fn plan<'p>(
     chosen.secrets.retain(|path, _| is_chosen(path.as_bytes()));
     let is_own = is_same(&node.standing, chosen.cluster_id.as_deref(), None);
     let is_own = reach.require_same(&node.server, is_own)?;
-    // A standby passes calls on, unless it cannot reach its leader or was told not to.
+    // A standby forwards requests, unless it cannot reach the leader or forwarding is disabled.
     let server =
         match node.server.get("auth/token/lookup-self", None).await?.status.is_redirection() {
             true => reach.nodes.active().await?.server,
@@ -165,7 +166,7 @@ pub(super) async fn plan<'p>(
     Ok(Secrets { share, reach, kv, version, cluster_id, is_own, mounts, lines, secrets })
 }
 
-/// The one that was given, or the first at hand that is a root token there.
+/// Returns the user's token, or else the first available root token for this Vault.
 async fn token(
     reach: &Reach,
     server: &archives::Server,
@@ -206,7 +207,8 @@ impl Secrets<'_> {
             }
             _ => error.to_string(),
         };
-        // An engine without versions has no check-and-set: this leaves a moment instead of the whole restore.
+        // An unversioned engine has no check-and-set. Reading again just before the write narrows
+        // the race window.
         if !place.is_versioned
             && !self.kv.read(place).await.map_err(said)?.has(live.data.as_deref())
         {
@@ -218,7 +220,7 @@ impl Secrets<'_> {
         Ok(())
     }
 
-    /// With whether it was compared.
+    /// Returns a secret's report, and whether the secret was compared.
     async fn compared(&self, one: &One) -> (ItemReport, bool) {
         let line = &one.decision.line;
         if let Some(failure) = &one.failure {
@@ -234,7 +236,7 @@ impl Secrets<'_> {
         }
     }
 
-    /// How a secret is otherwise now than it was to be.
+    /// Describes how the live secret differs from the expected result, if it does.
     async fn difference(
         &self,
         One { secret, place, decision, .. }: &One,

@@ -1,6 +1,9 @@
-//! The whole state back into Vault. The keys come first, for the next restart needs them; then the snapshot; and its
-//! 204 is no end: each node is followed until it serves, and a snapshot of theirs is compared with the point's.
-//! Whatever step a restore ended at, the same command goes on from there.
+//! Full Vault restore from a Raft snapshot.
+//!
+//! The unseal keys are saved first, because the next restart needs them, and then the snapshot is
+//! uploaded. A 204 response does not mean that the restore is done: the restore waits until every
+//! node is serving, and then compares a new snapshot with the backup. Running the same command
+//! again resumes an interrupted restore at any step.
 
 mod plan;
 mod report;
@@ -20,16 +23,16 @@ use crate::sources::vault::key_file::KeyFile;
 use crate::sources::vault::records;
 pub(super) use plan::plan;
 
-/// For nodes to take in a state, and to elect.
+/// How long to wait for the nodes to load the state and elect a leader.
 const SETTLING: Duration = Duration::from_secs(300);
 
-/// How the target stands.
+/// State of the target before the restore.
 enum Start {
-    /// No node is initialised.
+    /// No node is initialized.
     Fresh,
-    /// An earlier run initialised it, with these keys.
+    /// An earlier run initialized it with these keys.
     Begun(KeyFile),
-    /// It holds something, and says nothing before it is unsealed.
+    /// It has data, but cannot be inspected until it is unsealed.
     Sealed,
     Serving(Box<Serving>),
 }
@@ -40,15 +43,15 @@ pub(super) struct State<'p> {
     reach: Reach,
     nodes: Vec<Node>,
     past: Seen,
-    /// Those that open the point's state.
+    /// The keys that unseal the backed-up state.
     keys: KeyFile,
     start: Start,
-    /// Where the keys of a Vault wait that was made only to be given the snapshot.
+    /// File for the temporary keys of a Vault that was initialized only to receive the snapshot.
     first_keys: PathBuf,
     line: Line,
-    /// Of the unsealer's Secret.
+    /// Plan line for the unsealer's Secret.
     secret: Option<Line>,
-    /// By which path the snapshot went in.
+    /// The endpoint that accepted the snapshot.
     sent_to: Option<&'static str>,
 }
 
@@ -57,7 +60,7 @@ impl State<'_> {
         self.secret.iter().chain([&self.line])
     }
 
-    /// What the unsealer has before the restore.
+    /// Returns the unsealer's keys from before the restore.
     fn keys_before(&self) -> Option<KeyFile> {
         let seal = match &self.start {
             Start::Serving(serving) => &serving.now.outline.seal,
@@ -156,7 +159,7 @@ impl Part for State<'_> {
                 _ => self.found().await?,
             }
             nodes::follow(&mut self.nodes, &[&self.keys], SETTLING).await?;
-            // They open nothing any more.
+            // The temporary keys no longer unseal anything.
             let _ = std::fs::remove_file(&self.first_keys);
             Ok(())
         })

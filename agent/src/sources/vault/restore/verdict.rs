@@ -1,19 +1,19 @@
-//! How the state that a Vault has differs from the point's. Pure.
+//! Compares the live state of a Vault with the backup. Performs no I/O.
 
 use super::super::records;
 use super::preflight::Seen;
 
-/// What differs, where keys showed both.
+/// Differences between two decrypted snapshots.
 #[derive(Default)]
 pub(super) struct Verdict {
-    /// Secrets and mounts by their paths, each with how.
+    /// Paths of the secrets and mounts that differ, each with a description.
     pub(super) differing: Vec<(String, &'static str)>,
-    /// Mounts of other engines that hold something else. Those write by themselves.
+    /// Changed mounts of non-KV engines, which write data on their own.
     pub(super) moved: Vec<String>,
     pub(super) compared: u64,
 }
 
-/// `None` where the keys of one of them are not at hand.
+/// Compares two snapshots. Returns `None` if either could not be decrypted.
 pub(super) fn compare(past: &Seen, now: &Seen) -> Option<Verdict> {
     let (past, now) = (&past.opened.as_ref()?.catalog, &now.opened.as_ref()?.catalog);
     let mut there: std::collections::BTreeMap<_, _> = records::all(now).collect();
@@ -31,15 +31,15 @@ pub(super) fn compare(past: &Seen, now: &Seen) -> Option<Verdict> {
             Some(_) => verdict.moved.push(path.to_owned()),
         }
     }
-    // A newer Vault mounts things of its own.
+    // Ignore extra mounts, because a newer Vault version adds its own.
     let more = there.into_keys().filter(|path| now.secrets.contains_key(*path));
     verdict.differing.extend(more.map(|path| (path.to_owned(), "not in the backup")));
     verdict.differing.sort();
     Some(verdict)
 }
 
-/// Whether two states have the same sealed root key and the same sealed versions of secrets: all that one sees without
-/// keys.
+/// Returns whether two snapshots have the same encrypted root key and encrypted secret versions.
+/// Nothing else can be compared without keys.
 pub(super) fn is_same_sealed(past: &Seen, now: &Seen) -> bool {
     (&past.outline.generation, past.outline.versioned)
         == (&now.outline.generation, now.outline.versioned)

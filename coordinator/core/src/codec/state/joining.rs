@@ -1,4 +1,4 @@
-//! The rows of the certificate authority and of join tokens.
+//! Encodes the state rows for the CA and for join tokens.
 
 use prost::Message;
 use proto_types::{LogTime, NodeId};
@@ -29,7 +29,7 @@ pub(super) struct WireJoinToken {
     address: String,
     #[prost(uint64, tag = "4")]
     expires_ms: u64,
-    /// 0: not redeemed.
+    /// The node that redeemed the token, or 0 if it is unused.
     #[prost(uint64, tag = "5")]
     node: u64,
     #[prost(bytes = "vec", tag = "6")]

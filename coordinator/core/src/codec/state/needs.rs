@@ -1,9 +1,11 @@
-//! What a point needs, as its row says it: every bundle, so that the row stands alone and any other may
-//! go. A bundle is named by its place among the bundle rows, which takes a tenth of its id: each place as
-//! the distance from the one before, in a varint.
+//! Encodes the set of bundles that each backup requires.
 //!
-//! Below [`crate::RETENTION_LEVEL`] a row says only what its commit added and dropped, and needs its
-//! parent's.
+//! A backup row lists all of its bundles, so any other backup can be pruned independently. Bundles
+//! are referenced by their index among the bundle rows, which takes about a tenth of the size of an
+//! ID. The indexes are delta-encoded as varints.
+//!
+//! Below [`crate::RETENTION_LEVEL`], a row lists only the bundles that its commit added and
+//! dropped, and so depends on its parent row.
 
 use imbl::OrdSet;
 use prost::encoding::{decode_varint, encode_varint, encoded_len_varint};
@@ -14,9 +16,10 @@ use super::contradiction;
 use crate::rows::PointRow;
 use crate::state::State;
 
-/// Writes what points need. Neighbours need nearly the same, so it starts from the last one.
+/// Encodes the required bundles of consecutive backups. Their sets are nearly identical, so each
+/// lookup starts from the previous result.
 pub(super) struct NeedsWriter<'a> {
-    /// All bundles, as their rows follow each other.
+    /// All bundle IDs in row order.
     table: Vec<&'a BundleId>,
     last: OrdSet<BundleId>,
     places: Vec<usize>,
@@ -51,10 +54,10 @@ impl<'a> NeedsWriter<'a> {
     }
 }
 
-/// Reads what points need, into sets that share what neighbours have in common.
+/// Decodes the required bundles of consecutive backups into sets that share their common structure.
 #[derive(Default)]
 pub(super) struct NeedsReader {
-    /// All bundles as their rows followed each other, with how many points were found to need each.
+    /// All bundle IDs in row order, each with the number of backups read so far that require it.
     table: Vec<(BundleId, u64)>,
     last: OrdSet<BundleId>,
     places: Vec<usize>,
@@ -62,7 +65,7 @@ pub(super) struct NeedsReader {
 }
 
 impl NeedsReader {
-    /// The point with what it needs.
+    /// Returns the backup with its `needs` set filled in.
     pub(super) fn complete(
         &mut self,
         state: &State,
@@ -95,7 +98,7 @@ impl NeedsReader {
         with_roles(point)
     }
 
-    /// Bundles go by the count in their rows: it has to be right.
+    /// Verifies the bundles' reference counts, which determine when a bundle is deleted.
     pub(super) fn check_counts(&self, state: &State) -> Result<(), DecodeError> {
         let counted = state.bundles.iter().map(|(id, row)| (*id, row.points));
         if state.level < crate::RETENTION_LEVEL || counted.eq(self.table.iter().copied()) {
@@ -131,13 +134,13 @@ fn with_roles(point: PointRow) -> Result<PointRow, DecodeError> {
     Err(contradiction("a backup lacks its manifest, base manifest, key bundle or wrapped keys"))
 }
 
-/// What its parent needs, less the dropped, with the added.
+/// Computes the required bundles from the parent's set and the backup's dropped and added bundles.
 fn from_parent(state: &State, mut point: PointRow) -> Result<PointRow, DecodeError> {
     if point.parent.get() != 0 {
         let parent = state.point(&point.cluster, point.parent);
         let parent = parent.ok_or_else(|| contradiction("a backup has no parent"))?;
         point.needs = parent.needs.clone();
-        // Most say that nothing changed.
+        // Fast path: most backups are unchanged.
         if point.dropped.is_empty() && point.added.is_empty() && roles(&point) == roles(parent) {
             return Ok(point);
         }

@@ -1,6 +1,8 @@
-//! The bytes of a point's row, written straight from the point and read straight into it: a fleet has as
-//! many of these as it has seen backups, and every other row goes the long way through its message.
-//! [`super::rows::WirePoint`] says what they mean, and what is wrong with those that are not read here.
+//! Fast-path protobuf codec for backup rows, which avoids the intermediate message.
+//!
+//! There is one such row per backup, so they dominate the state. All other rows use their prost
+//! message. [`super::rows::WirePoint`] defines the format, and is the fallback that reports errors
+//! for rows that this decoder rejects.
 
 use imbl::OrdSet;
 use prost::encoding::{
@@ -10,10 +12,10 @@ use proto_types::{BundleId, ClusterId, Epoch, LeaseId, LogIndex, LogTime, Sequen
 
 use crate::rows::{PointRow, Proof, ProofState};
 
-/// Tag of a point in a row.
+/// The protobuf tag of a backup within a row.
 const POINT: u32 = 4;
 
-/// Appends the row, with the bytes that say what it needs.
+/// Appends the backup's row to `out`. `needs` is the encoded set of required bundles.
 pub(super) fn encode(point: &PointRow, needs: &[u8], body: &mut Vec<u8>, out: &mut Vec<u8>) {
     body.clear();
     put_point(point, needs, body);
@@ -57,7 +59,7 @@ fn put_proof(tag: u32, proof: &Proof, out: &mut Vec<u8>) {
         0 => 0,
         length => key_len(tag) + encoded_len_varint(length as u64) + length,
     };
-    // The state's number is one byte behind one of tag.
+    // The state field takes one byte for its tag and one for its value.
     let length = text(1, &proof.source) + 2 + text(3, reason);
     encode_key(tag, WireType::LengthDelimited, out);
     encode_varint(length as u64, out);
@@ -66,7 +68,7 @@ fn put_proof(tag: u32, proof: &Proof, out: &mut Vec<u8>) {
     put_bytes(3, reason.as_bytes(), out);
 }
 
-/// What is empty or zero is not written, as everywhere in protobuf.
+/// Writes a bytes field. As usual in protobuf, an empty value is omitted.
 fn put_bytes(tag: u32, bytes: &[u8], out: &mut Vec<u8>) {
     if !bytes.is_empty() {
         encode_key(tag, WireType::LengthDelimited, out);
@@ -90,13 +92,13 @@ fn put_number(tag: u32, number: u64, out: &mut Vec<u8>) {
     }
 }
 
-/// The point, and apart from it the bytes that say what it needs, of a row exactly as [`encode`] writes it; of
-/// any other bytes `None`.
+/// Decodes a backup row and returns it with its encoded set of required bundles. Returns `None`
+/// unless the bytes are exactly as [`encode`] writes them.
 pub(super) fn decode(row: &[u8]) -> Option<(PointRow, &[u8])> {
     let mut row = Fields(row);
     let mut fields = Fields(row.bytes(POINT)?);
     row.end()?;
-    // In the order of the tags.
+    // Fields must be read in tag order.
     let mut point = PointRow {
         needs: OrdSet::new(),
         cluster: ClusterId::from_bytes(fields.array(1)?),
@@ -127,12 +129,12 @@ pub(super) fn decode(row: &[u8]) -> Option<(PointRow, &[u8])> {
     Some((point, needs))
 }
 
-/// Fields that are still to be read, in the one form in which they are written: by their tags, each number
-/// as short as it can be, and nothing that is zero or empty.
+/// A cursor over protobuf fields that accepts only the canonical encoding: ascending tags, minimal
+/// varints, and no zero or empty values.
 struct Fields<'a>(&'a [u8]);
 
 impl<'a> Fields<'a> {
-    /// Whether the next field has this tag; then what stands behind it is next.
+    /// Consumes the next field's key if it matches, and returns whether it did.
     #[inline]
     fn begins(&mut self, tag: u32, wire: WireType) -> bool {
         let key = tag << 3 | wire as u32;
@@ -201,7 +203,8 @@ impl<'a> Fields<'a> {
                 _ => return None,
             };
             proof.end()?;
-            // Most have one, and there would be room for four: there may be a million points.
+            // Most backups have one source, but `Vec` would allocate for four. There may be a
+            // million backups.
             proofs.reserve_exact(1);
             proofs.push(Proof { source, state });
         }
@@ -287,7 +290,7 @@ mod tests {
         }
     }
 
-    /// As its message is read, if nothing in it is skipped.
+    /// Decodes the row through its prost message, rejecting unknown fields.
     fn the_long_way(row: &[u8]) -> Option<(PointRow, Vec<u8>)> {
         match exact::<WireRow>("row", row).ok()?.row? {
             rows::Row::Point(wire) => Some((rows::get_point(wire.clone()).ok()?, wire.needs)),
@@ -316,7 +319,7 @@ mod tests {
                 assert_eq!(decode(&longer), the_long_way(&longer), "a zero before byte {at}");
             }
         }
-        // Most bytes are those of ids.
+        // Most bytes belong to IDs, so most corrupted rows still decode.
         assert!(rows_read > 5_000, "{rows_read}");
     }
 }

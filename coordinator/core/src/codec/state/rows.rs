@@ -1,4 +1,4 @@
-//! The rows of an encoded state. Tags are never reused.
+//! Protobuf messages for the rows of an encoded state. Tags are never reused.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ pub(super) enum Row {
     End(WireEnd),
     #[prost(message, tag = "23")]
     Restore(WireRestore),
-    /// The next bytes of the state that is restored.
+    /// The next chunk of the state that is being restored.
     #[prost(bytes = "vec", tag = "24")]
     RestorePiece(Vec<u8>),
     #[prost(message, tag = "32")]
@@ -79,7 +79,7 @@ pub(super) enum Row {
     JoinToken(WireJoinToken),
     #[prost(message, tag = "40")]
     AuditLog(audit::WireLog),
-    /// An encoded entry after the last closed segment.
+    /// An encoded audit entry that follows the last closed segment.
     #[prost(bytes = "vec", tag = "41")]
     AuditEntry(Vec<u8>),
     #[prost(message, tag = "42")]
@@ -116,7 +116,7 @@ pub(super) enum Row {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireEnd {
-    /// Rows before this one.
+    /// Number of preceding rows.
     #[prost(uint64, tag = "1")]
     pub(super) rows: u64,
 }
@@ -127,13 +127,13 @@ pub(super) struct WireMeta {
     pub(super) time_ms: u64,
     #[prost(message, optional, tag = "2")]
     fleet: Option<WireFleet>,
-    /// How often the fleet was restored.
+    /// Number of times that the fleet was restored from a snapshot.
     #[prost(uint32, tag = "13")]
     generation: u32,
-    /// The last restore.
+    /// ID of the last snapshot restore.
     #[prost(bytes = "vec", tag = "14")]
     restored_from: Vec<u8>,
-    /// The active level; 0 stands for the first one, which is not written.
+    /// The active feature level. The first level is encoded as 0, and so omitted.
     #[prost(uint64, tag = "19")]
     level: u64,
     #[prost(message, optional, tag = "20")]
@@ -302,12 +302,12 @@ pub(super) struct WireBundle {
     id: Vec<u8>,
     #[prost(bytes = "vec", tag = "2")]
     cluster: Vec<u8>,
-    /// As in the file's header.
+    /// The bundle kind, encoded as in the bundle header.
     #[prost(uint32, tag = "3")]
     kind: u32,
     #[prost(uint64, tag = "4")]
     bytes: u64,
-    /// DEK ids, one after the other.
+    /// Concatenated data key IDs.
     #[prost(bytes = "vec", tag = "5")]
     dek_ids: Vec<u8>,
     #[prost(bytes = "vec", tag = "6")]
@@ -318,10 +318,10 @@ pub(super) struct WireBundle {
     holders: Vec<u64>,
     #[prost(uint64, tag = "9")]
     points: u64,
-    /// The generation of its object; 0: it has none.
+    /// The generation of the bundle's bucket object, or 0 if there is none.
     #[prost(uint64, tag = "10")]
     object: u64,
-    /// Of wraps: the number of recovery keys before theirs.
+    /// For wrapped keys, the number of recovery keys that precede the one that encrypts them.
     #[prost(uint32, tag = "53")]
     recovery: u32,
     #[prost(bool, tag = "64")]
@@ -382,10 +382,10 @@ pub(super) struct WirePoint {
     key_bundle: Vec<u8>,
     #[prost(bytes = "vec", tag = "7")]
     wraps: Vec<u8>,
-    /// Bundle ids, one after the other.
+    /// Concatenated bundle IDs.
     #[prost(bytes = "vec", tag = "8")]
     added: Vec<u8>,
-    /// Bundle ids, one after the other.
+    /// Concatenated bundle IDs.
     #[prost(bytes = "vec", tag = "9")]
     dropped: Vec<u8>,
     #[prost(uint64, tag = "10")]
@@ -406,19 +406,19 @@ pub(super) struct WirePoint {
     logical_bytes: u64,
     #[prost(uint64, tag = "18")]
     stored_bytes_added: u64,
-    /// The statement's signature; empty when there is none.
+    /// The statement's signature, or empty if there is none.
     #[prost(bytes = "vec", tag = "19")]
     statement: Vec<u8>,
     #[prost(uint32, tag = "20")]
     generation: u32,
-    /// See [`super::needs`].
+    /// The encoded set of required bundles. See [`super::needs`].
     #[prost(bytes = "vec", tag = "21")]
     pub(super) needs: Vec<u8>,
     #[prost(uint32, tag = "53")]
     lineage: u32,
 }
 
-/// What [`super::point`] must write.
+/// Reference encoder that the output of [`super::point`] must match.
 #[cfg(test)]
 pub(super) fn put_point(point: &PointRow, needs: &[u8]) -> Row {
     Row::Point(WirePoint {
@@ -447,12 +447,12 @@ pub(super) fn put_point(point: &PointRow, needs: &[u8]) -> Row {
     })
 }
 
-/// The point without what it needs.
+/// Decodes a backup, leaving its `needs` set empty.
 pub(super) fn get_point(wire: WirePoint) -> Result<PointRow, DecodeError> {
     let at = |field| At("backup row", field);
     let proofs = wire.proofs.into_iter().map(|proof| WireProof::get(at("proofs"), proof));
     let mut proofs = proofs.collect::<Result<Vec<_>, _>>()?;
-    // Most have one, and there is room for four: there may be a million points.
+    // Most backups have one source, but `Vec` allocates for four. There may be a million backups.
     proofs.shrink_to_fit();
     Ok(PointRow {
         cluster: id(at("cluster"), &wire.cluster)?,
@@ -510,7 +510,7 @@ pub(super) fn put_upload(id: &LeaseId, lease: &UploadLease) -> Row {
     })
 }
 
-/// The lease without its pins, which are what its parent needs.
+/// Decodes an upload lease. The caller fills in the pinned bundles from the parent backup.
 pub(super) fn get_upload(wire: WireUpload) -> Result<(LeaseId, UploadLease), DecodeError> {
     let at = |field| At("upload row", field);
     let lease = UploadLease {
@@ -555,7 +555,7 @@ pub(super) fn put_read(id: &LeaseId, lease: &ReadLease) -> Row {
     })
 }
 
-/// The lease without its pins, which are what its point needs.
+/// Decodes a read lease. The caller fills in the pinned bundles from the leased backup.
 pub(super) fn get_read(wire: WireRead) -> Result<(LeaseId, ReadLease), DecodeError> {
     let at = |field| At("read row", field);
     let lease = ReadLease {
@@ -699,10 +699,10 @@ pub(super) fn get_node(wire: WireNode) -> Result<NodeRow, DecodeError> {
 
 #[derive(Clone, PartialEq, Message)]
 pub(super) struct WireChange {
-    /// Ascending.
+    /// Node IDs in ascending order.
     #[prost(uint64, repeated, tag = "1")]
     voters: Vec<u64>,
-    /// 0: none.
+    /// The node to remove, or 0 for none.
     #[prost(uint64, tag = "2")]
     remove: u64,
     #[prost(uint64, tag = "3")]
@@ -741,7 +741,7 @@ pub(super) struct WireRestore {
     state_sha256: Vec<u8>,
     #[prost(uint64, tag = "5")]
     state_bytes: u64,
-    /// Ascending.
+    /// Node IDs in ascending order.
     #[prost(uint64, repeated, tag = "6")]
     nodes: Vec<u64>,
 }
@@ -757,7 +757,7 @@ pub(super) fn put_restore(restore: &Restore) -> Row {
     })
 }
 
-/// The restore without its pieces, which are rows of their own behind it.
+/// Decodes a snapshot restore without its chunks, which follow as separate rows.
 pub(super) fn get_restore(wire: &WireRestore) -> Result<Restore, DecodeError> {
     let at = |field| At("restore row", field);
     Ok(Restore {
@@ -784,7 +784,7 @@ pub(super) struct WireForced {
     index: u64,
     #[prost(uint64, tag = "5")]
     committed: u64,
-    /// Ascending.
+    /// Node IDs in ascending order.
     #[prost(uint64, repeated, tag = "6")]
     removed: Vec<u64>,
     #[prost(uint64, tag = "7")]

@@ -1,5 +1,5 @@
-//! Directories that not even their owner may list or pass through. Only root may do that all the same: others
-//! compare what was restored first, and such a directory gets its mode after that.
+//! Handles directories whose mode denies their owner read or search access. Unless the restore runs
+//! as root, their final mode is set after the comparison.
 
 use std::os::fd::{AsRawFd, OwnedFd};
 use std::sync::PoisonError;
@@ -11,11 +11,11 @@ use rustix::io::Errno;
 use super::Tree;
 use crate::sources::directory::restore::DirectoryError;
 
-/// To list a directory, and to get at what is in it.
+/// The owner's read and search permission bits.
 const LOOK: u32 = 0o500;
 
 impl Tree {
-    /// Lets the owner write into a directory that forbids it; its mode is set again at the end.
+    /// Temporarily grants the owner full access to a directory. Its mode is set again at the end.
     pub(crate) fn open_up(&self, path: &[u8]) -> Result<(), DirectoryError> {
         let failed = self.failed("temporarily change the permissions of", path);
         let fd = self.root.passage(path).map_err(&failed)?;
@@ -26,8 +26,8 @@ impl Tree {
         let mode = Mode::from_raw_mode(mode | 0o700);
         match self.root.directory(path) {
             Ok(fd) => rustix::fs::fchmod(fd, mode),
-            // `fchmod` takes only what was opened with a right to it. This is the same directory, whatever has its
-            // name by now.
+            // `fchmod` needs a descriptor that was opened with read access. The `/proc` path refers
+            // to the same directory even if it has been renamed.
             Err(Errno::ACCESS) => {
                 rustix::fs::chmod(format!("/proc/self/fd/{}", fd.as_raw_fd()), mode)
             }
@@ -36,12 +36,12 @@ impl Tree {
         .map_err(failed)
     }
 
-    /// Whether this user could not look into a directory any more once it has its mode.
+    /// Returns whether the directory's final mode would deny this user access.
     pub(super) fn is_shut(&self, item: &Item) -> bool {
         !self.rights.owners && item.mode & LOOK != LOOK
     }
 
-    /// Gives such a directory all but that.
+    /// Sets the directory's attributes, but defers its final mode.
     pub(super) fn leave_open(
         &self,
         fd: &OwnedFd,
@@ -55,7 +55,7 @@ impl Tree {
         Ok(())
     }
 
-    /// Gives them their modes, after the comparison: the deepest come first.
+    /// Sets the deferred modes after the comparison, deepest first.
     pub(crate) fn shut(&self) -> Result<(), DirectoryError> {
         let open = std::mem::take(&mut *self.open.lock().unwrap_or_else(PoisonError::into_inner));
         for (path, mode) in &open {

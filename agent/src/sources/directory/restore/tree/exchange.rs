@@ -1,5 +1,5 @@
-//! How a file gets its name: beside what is there, or in its place without losing what came
-//! between the last check and the rename (invariant P1).
+//! Renames restored files into place without losing changes made between the last check and the
+//! rename (invariant P1).
 
 use std::os::fd::OwnedFd;
 
@@ -10,8 +10,8 @@ use super::{Kept, Tree, place, sibling};
 use crate::sources::directory::restore::DirectoryError;
 
 impl Tree {
-    /// Gives a temporary file its name. Unless the plan approved a replacement, something that
-    /// appeared there since stays.
+    /// Renames a temporary file to its final name. Unless `replace` is set, an entry that has
+    /// appeared there is left in place.
     pub(super) fn rename(
         &self,
         path: &[u8],
@@ -26,9 +26,9 @@ impl Tree {
         self.rename_to_free_name(&parent, name, temporary, path)
     }
 
-    /// Puts a temporary file in the place of what was just checked. Between that check and the
-    /// rename somebody may have written: so the two change places, what was there is looked at
-    /// again where nobody knows its name, and goes back if it is not what the safety file holds.
+    /// Replaces an entry that was just checked with a temporary file. Another process may have
+    /// written to the entry since the check, so the two are swapped, the old entry is checked again
+    /// under the private name, and it is swapped back if it no longer matches the safety file.
     pub(super) fn exchange(
         &self,
         parent: &OwnedFd,
@@ -41,16 +41,16 @@ impl Tree {
             || rustix::fs::renameat_with(parent, temporary, parent, name, RenameFlags::EXCHANGE);
         match change_places() {
             Ok(()) => {}
-            // Gone by now: nothing is lost.
+            // The entry has been removed, so nothing can be lost.
             Err(Errno::NOENT) => return self.rename_to_free_name(parent, name, temporary, path),
-            // A file system that cannot: in two steps.
+            // The file system does not support `RENAME_EXCHANGE`, so use two steps.
             Err(Errno::INVAL | Errno::NOSYS | Errno::XDEV) => {
                 self.take_away(parent, name, path)?;
                 return self.rename_to_free_name(parent, name, temporary, path);
             }
             Err(error) => return Err(failed(error)),
         }
-        // From here on the temporary name is the other's: an error must not take it away.
+        // The temporary name now refers to the old entry, so error cleanup must not remove it.
         self.ended(path, temporary);
         match self.remove_kept(parent, temporary, path) {
             Ok(()) => Ok(()),
@@ -66,8 +66,8 @@ impl Tree {
         }
     }
 
-    /// Removes what stands at a path, if it is in the safety file or an empty directory. It gets a
-    /// name that nobody knows first, so that nothing is removed that was not looked at.
+    /// Removes the entry at a path if it is in the safety file or is an empty directory. It is
+    /// first renamed to a private name, so that only a checked entry is removed.
     pub(super) fn take_away(
         &self,
         parent: &OwnedFd,
@@ -79,12 +79,13 @@ impl Tree {
         let back = match rustix::fs::renameat_with(parent, name, parent, &aside[..], flags) {
             Ok(()) => flags,
             Err(Errno::NOENT) => return Ok(()),
-            // Layers that cannot rename a directory of a lower one can remove it if it is empty.
+            // An overlay file system cannot rename a directory from a lower layer, but can remove
+            // it if it is empty.
             Err(Errno::XDEV) => {
                 return rustix::fs::unlinkat(parent, name, AtFlags::REMOVEDIR)
                     .map_err(|_| self.changed(path));
             }
-            // That name is of this run alone.
+            // A plain rename is safe, because the name is unique to this run.
             Err(Errno::INVAL | Errno::NOSYS) => {
                 rustix::fs::renameat(parent, name, parent, &aside[..])
                     .map_err(self.failed("rename", path))?;
@@ -104,7 +105,8 @@ impl Tree {
         })
     }
 
-    /// Removes what was at `path` and has another name now, unless it is not what was checked.
+    /// Removes the entry that was renamed from `path` to `now`, unless it has changed since it was
+    /// checked.
     pub(super) fn remove_kept(
         &self,
         parent: &OwnedFd,
@@ -122,13 +124,13 @@ impl Tree {
         };
         match rustix::fs::unlinkat(parent, now, flags) {
             Ok(()) => Ok(()),
-            // Filled since it was found empty.
+            // The directory is no longer empty.
             Err(Errno::NOTEMPTY | Errno::EXIST) => Err(self.changed(path)),
             Err(error) => Err(failed(error)),
         }
     }
 
-    /// Gives a temporary file its name, where nothing may stand.
+    /// Renames a temporary file to a name that must not exist.
     pub(super) fn rename_to_free_name(
         &self,
         parent: &OwnedFd,
@@ -144,7 +146,7 @@ impl Tree {
                 Ok(())
             }
             Err(Errno::EXIST) => Err(self.changed(path)),
-            // A file system that cannot: look first.
+            // The file system does not support `RENAME_NOREPLACE`, so check first.
             Err(Errno::INVAL | Errno::NOSYS) => {
                 if rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW).is_ok() {
                     return Err(self.changed(path));

@@ -1,4 +1,5 @@
-//! The same for a controller with a state of its own: its source's target does the work, under the Lease.
+//! Automatic restore of a controller's internal state, performed by its source's restore target
+//! while the agent holds the Lease.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -12,7 +13,7 @@ use crate::opened::OpenedPoint;
 use crate::progress::NoProgress;
 use crate::restore::{Choice, Fence, Request, RestoreError, Run};
 
-/// A fifth of the time for which the Lease lasts: single steps take minutes.
+/// Lease renewal interval, one fifth of its duration. A single step can take minutes.
 const RENEWAL: Duration = Duration::from_secs(3);
 
 impl Work {
@@ -35,7 +36,7 @@ impl Work {
             error = fenced => Err(error.into()),
         };
         point.store().end().await;
-        // Once, and never over what is somebody's.
+        // Do not retry after success, or after a conflict with existing state.
         if done.as_ref().map_or_else(|error| error.code() == Code::Conflict, |_| true) {
             self.unfinished = None;
             Begun::at(&self.state_dir).note(&self.label, None)?;

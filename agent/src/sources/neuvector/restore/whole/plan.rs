@@ -1,4 +1,4 @@
-//! What a whole restore will do, and all that keeps it from beginning.
+//! Planning and precondition checks for a full NeuVector restore.
 
 use agent_neuvector::{Export, Likeness, Shut, Side, Standing, endpoint, has_password};
 use proto_types::Code;
@@ -15,7 +15,8 @@ use crate::archives::{Line, refusal};
 use crate::kubernetes::controllers::own::Try;
 use crate::restore::{Action, Report, RestoreError};
 
-/// Controllers that find a volume with nothing on it take that for restored, and never make these.
+/// Defaults created at first start. Controllers that find an empty volume treat it as restored and
+/// never create them.
 const OF_FIRST_START: [&str; 5] =
     ["pwd_profile", "dlp_rule", "waf_rule", "compliance", "vulnerability"];
 
@@ -108,7 +109,8 @@ pub(in super::super) async fn plan<'p>(
     Ok(whole)
 }
 
-/// An import purges what its file lacks, and keeps a field that does not open as if it were the password.
+/// Refuses an incomplete or damaged backup. An import purges keys that its file lacks, and stores
+/// an undecryptable field as if it were the password.
 async fn require_whole(past: &Past<'_>) -> Result<(), RestoreError> {
     let verdict = past.verdict(&past.backup.export).await;
     let remedy = "choose a complete backup from `strongroom backup list`, or restore part of this one with \
@@ -132,7 +134,8 @@ async fn require_whole(past: &Past<'_>) -> Result<(), RestoreError> {
     }
 }
 
-/// Refuses an import after which nobody here could look at what it did, and warns of one that could not be repeated.
+/// Refuses an import that no available credential could verify, and warns about one that could not
+/// be retried.
 fn way_in(past: &Past<'_>, reach: &Reach<'_>) -> Result<Option<String>, RestoreError> {
     let export = &past.backup.export;
     let now = past.point.env().clock.now().as_millis() / 1000;
@@ -166,7 +169,7 @@ fn way_in(past: &Past<'_>, reach: &Reach<'_>) -> Result<Option<String>, RestoreE
     }
 }
 
-/// Whether controllers are empty; and refuses what may not be imported into them.
+/// Determines whether the controllers are empty, and refuses an import that is not allowed.
 pub(super) fn judge(
     past: &Past<'_>,
     reach: &Reach<'_>,
@@ -187,7 +190,7 @@ pub(super) fn judge(
             "leave the federation first, or run a partial restore with --include",
         ));
     }
-    // Whoever made a key to restore by has made nothing that they would miss.
+    // An API key created for this restore does not count as user configuration.
     let own = reach.target.key.as_ref().map(agent_neuvector::ApiKey::key);
     let made = live.made_by_people(reach.has_entered());
     let mut made = made.filter(|key| Some(*key) != own.as_ref()).peekable();
@@ -221,7 +224,8 @@ fn role(word: &str) -> &'static str {
     }
 }
 
-/// Controllers that were taken for empty are not. `was_new`: a first login may have been made to see that.
+/// Returns the error for controllers that were assumed to be empty but are not. `was_new` is
+/// whether a first login may have been made to inspect them.
 pub(super) fn not_empty(was_new: bool) -> RestoreError {
     let mut words =
         "the controllers have a configuration, or could not be confirmed to be empty; nothing was \

@@ -1,4 +1,5 @@
-//! How the nodes stand, what would be done to them, and what is refused before anything is.
+//! Plans a full Vault restore: inspects the nodes, chooses the actions, and checks preconditions
+//! before anything changes.
 
 use proto::input_file::InputLimit;
 use proto_types::{Code, Sha256};
@@ -52,7 +53,8 @@ pub(in super::super) async fn plan<'p>(
     let start = match (begun, open) {
         _ if nodes.iter().all(|node| !node.standing.initialized) => Start::Fresh,
         (Some(first), None) => Start::Begun(first),
-        // Without a leader nobody can tell yet; nothing is sent before one has.
+        // This cannot be checked without a leader. Nothing is uploaded until a leader has confirmed
+        // it.
         (Some(first), Some(_)) if knows_root(&reach.nodes, &first).await.unwrap_or(true) => {
             Start::Begun(first)
         }
@@ -77,11 +79,12 @@ pub(in super::super) async fn plan<'p>(
     Ok(state)
 }
 
-/// Those that were named have to; of those that the point or the cluster knows, any.
+/// Connects to the nodes. Every address given by the user must respond. Of the addresses from the
+/// backup or the cluster, one is enough.
 async fn answering(vault: &Vault, reach: &Reach) -> Result<Vec<Node>, RestoreError> {
     let (mut nodes, mut silent) = (Vec::new(), None);
     for endpoint in &reach.nodes.endpoints {
-        // A Service stands for nodes that are not known one by one.
+        // Use the Service only if no individual node is reachable.
         if reach.is_service(endpoint) && !nodes.is_empty() {
             continue;
         }
@@ -102,7 +105,7 @@ async fn answering(vault: &Vault, reach: &Reach) -> Result<Vec<Node>, RestoreErr
 }
 
 impl State<'_> {
-    /// Makes the lines, and refuses what would leave a Vault that nobody can open.
+    /// Builds the plan lines, and refuses a restore that would leave Vault impossible to unseal.
     pub(super) fn decide(&mut self) -> Result<(), RestoreError> {
         let (outline, policy) = (&self.past.outline, self.share.request.on_conflict);
         let serving =

@@ -1,4 +1,4 @@
-//! What Vault has afterwards, compared with the point.
+//! Verifies a full Vault restore against the backup and builds the report.
 
 use proto_types::{Code, count};
 
@@ -55,7 +55,7 @@ impl State<'_> {
         report
     }
 
-    /// Its state now, by any token of the point's.
+    /// Takes a snapshot of the restored state with any token that works.
     async fn state_now(&self) -> Result<Seen, String> {
         let mut why = "the restored Vault accepts none of the available tokens".to_owned();
         for token in self.reach.tokens_after() {

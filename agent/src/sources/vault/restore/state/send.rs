@@ -1,4 +1,5 @@
-//! What changes Vault: it is unsealed or initialised, and given the snapshot.
+//! The steps of a full restore that modify Vault: unsealing, initialization and the snapshot
+//! upload.
 
 use std::time::{Duration, Instant};
 
@@ -14,12 +15,12 @@ use crate::sources::vault::restore::nodes::{self, PAUSE};
 use crate::sources::vault::restore::preflight::{self, RAISE};
 use crate::sources::vault::restore::private::Private;
 
-/// For a sealed Vault to open, whose keys may not be at hand.
+/// How long to wait for a sealed Vault to unseal. The right keys may not be available.
 const OPENING: Duration = Duration::from_secs(30);
-/// After it has taken in a snapshot Vault rests for five seconds.
+/// How long to wait after an upload. Vault pauses for five seconds after it loads a snapshot.
 const RESTING: Duration = Duration::from_secs(8);
 
-/// Whether the leader knows the root token that came with these keys.
+/// Returns whether the leader accepts the root token stored with these keys.
 pub(super) async fn knows_root(nodes: &Nodes, keys: &KeyFile) -> Result<bool, Miss> {
     let token = Token::new(keys.root_token.clone().unwrap_or_default());
     match nodes.active().await?.server.get("auth/token/lookup-self", Some(&token)).await?.ok() {
@@ -29,7 +30,7 @@ pub(super) async fn knows_root(nodes: &Nodes, keys: &KeyFile) -> Result<bool, Mi
 }
 
 impl State<'_> {
-    /// Opens a sealed Vault with whatever keys are at hand, and plans again.
+    /// Unseals Vault with the available keys, and plans again.
     pub(super) async fn unseal(&mut self) -> Result<(), RestoreError> {
         let mut seal = self.past.outline.seal.clone();
         seal.threshold = self.nodes.iter().map(|node| node.standing.threshold).max().unwrap_or(1);
@@ -46,7 +47,8 @@ impl State<'_> {
         self.decide()
     }
 
-    /// Sends the snapshot by the first path that takes it, and waits until the leader has left its old state.
+    /// Uploads the snapshot to the first endpoint that accepts it, and waits until the leader has
+    /// replaced its old state.
     pub(super) async fn send(
         &self,
         token: &Token,
@@ -62,7 +64,8 @@ impl State<'_> {
                 .await
                 .and_then(|answer| answer.ok())
                 .map(|_| *path);
-            // Its seal does not open the sums.
+            // Status 400 means that Vault's seal cannot decrypt the snapshot's checksums, so try
+            // the next endpoint.
             if !matches!(&sent, Err(ServerError::Refused { status, .. }) if status.as_u16() == 400)
             {
                 break;
@@ -82,7 +85,8 @@ impl State<'_> {
         Ok(path)
     }
 
-    /// A Vault that has its old state gets its old keys back.
+    /// Handles a failed upload. If Vault still has its old state, the unsealer's old keys are put
+    /// back.
     async fn not_taken(&self, error: ServerError, canary: Option<Canary<'_>>) -> RestoreError {
         let is_refused = matches!(error, ServerError::Refused { .. });
         let is_as_before = is_refused
@@ -116,8 +120,9 @@ impl State<'_> {
         )
     }
 
-    /// Makes a Vault of the first node, unless an earlier run did, and gives it the snapshot, unless that one did too.
-    /// The others join afterwards: one that misses the moment of a snapshot keeps the keys of before, and is locked out.
+    /// Initializes the first node and uploads the snapshot, skipping steps that an earlier run
+    /// completed. The other nodes join afterward, because a node that misses the snapshot keeps the
+    /// old keys and is locked out.
     pub(super) async fn found(&mut self) -> Result<(), RestoreError> {
         let first = match &self.start {
             Start::Begun(first) => first.clone(),
