@@ -148,7 +148,6 @@ fn why_not_sealed(error: &SealError) -> String {
 
 impl BackupError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Home(error) => error.code(),

@@ -109,7 +109,6 @@ pub enum ConfigError {
 
 impl ConfigError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         Code::InvalidConfig
     }

@@ -114,7 +114,6 @@ pub enum ExportError {
 
 impl ExportError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Io { source, .. } => io_code(source),

@@ -75,7 +75,6 @@ pub enum HeadsError {
 
 impl HeadsError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Io { source, .. } => io_code(source),
@@ -121,7 +120,6 @@ pub struct KnownCluster {
 
 impl KnownCluster {
     /// Returns whether a user has replaced `signer` with another key.
-    #[must_use]
     pub fn has_replaced(&self, signer: &SigningPublicKey) -> bool {
         self.former_signing_keys.contains(signer)
     }
@@ -145,7 +143,6 @@ pub struct KnownHeads {
 
 impl KnownHeads {
     /// Creates an empty store that is never saved.
-    #[must_use]
     pub fn nothing() -> Self {
         Self::default()
     }
@@ -184,7 +181,6 @@ impl KnownHeads {
     }
 
     /// Returns a cluster's entry.
-    #[must_use]
     pub fn cluster(&self, id: ClusterId) -> Option<&KnownCluster> {
         self.clusters.get(&id)
     }

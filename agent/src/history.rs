@@ -65,7 +65,6 @@ pub struct Seen {
 
 impl Seen {
     /// Selects the items of an opened backup.
-    #[must_use]
     pub fn of(point: &OpenedPoint, wanted: &Wanted) -> Self {
         let items = point.manifest().items.iter().filter(|item| wanted(item));
         Self {
@@ -79,7 +78,6 @@ impl Seen {
 }
 
 /// Returns a filter that selects every item.
-#[must_use]
 pub fn everything() -> Wanted {
     Arc::new(|_: &Item| true)
 }

@@ -99,7 +99,6 @@ pub enum HomeError {
 
 impl HomeError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::KeyExists { .. } => Code::AlreadyExists,
@@ -243,7 +242,6 @@ impl Home {
     }
 
     /// Returns the cluster's current KEK.
-    #[must_use]
     pub fn kek(&self) -> Arc<Kek> {
         self.store_secret.current()
     }
@@ -256,7 +254,6 @@ impl Home {
         self.store_secret.look(random, note)
     }
     /// Returns the cluster's signing key.
-    #[must_use]
     pub fn signing_key(&self) -> Arc<SigningKey> {
         self.signing.read().unwrap_or_else(PoisonError::into_inner).key.clone()
     }
@@ -331,7 +328,6 @@ impl Home {
         move_durably(&partial, &path)
     }
     /// Returns the ID of this installation, which keeps its epoch across restarts.
-    #[must_use]
     pub const fn instance(&self) -> SessionId {
         self.instance
     }
@@ -351,28 +347,23 @@ impl Home {
         Ok(SessionId::from_bytes(place))
     }
     /// Returns the path of the version cache (sled).
-    #[must_use]
     pub fn hints(&self) -> PathBuf {
         self.directory.join(HINTS_DIRECTORY)
     }
     /// Returns the path of the file that records the newest acknowledged backup.
-    #[must_use]
     pub fn heads(&self) -> PathBuf {
         self.directory.join("head.json")
     }
     /// Returns the directory that caches the newest backup's encrypted manifests and key bundles.
-    #[must_use]
     pub fn bundles(&self) -> PathBuf {
         self.directory.join(BUNDLES_DIRECTORY)
     }
     /// Returns the path of a cached bundle.
-    #[must_use]
     pub fn bundle(&self, id: BundleId) -> PathBuf {
         self.bundles().join(id.to_string())
     }
     /// Returns the path of the list of items that the last backup could not back up correctly, one
     /// per line. The list stays on this machine, because paths are plaintext (invariant K1).
-    #[must_use]
     pub fn skipped(&self) -> PathBuf {
         self.directory.join("skipped.txt")
     }
@@ -398,7 +389,6 @@ impl Home {
             .map_err(io("write", &path))
     }
     /// Returns the path of a spool file.
-    #[must_use]
     pub fn spool(&self, name: &str) -> PathBuf {
         self.directory.join(SPOOL_DIRECTORY).join(name)
     }

@@ -209,7 +209,6 @@ pub struct ShownItem {
 }
 
 /// Returns the display name of an item kind.
-#[must_use]
 pub const fn word_of(kind: ItemKind) -> &'static str {
     match kind {
         ItemKind::File => "file",
@@ -248,7 +247,6 @@ impl ShownItem {
 }
 
 /// Returns all items of a backup, sorted by source and path.
-#[must_use]
 pub fn show(point: &OpenedPoint) -> Vec<ShownItem> {
     point.manifest().items.iter().map(ShownItem::of).collect()
 }

@@ -22,13 +22,11 @@ pub struct LabelSelector(Vec<LabelTerm>);
 
 impl LabelSelector {
     /// Returns whether the selector has no requirements.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// Returns the requirements in the form that the gRPC API takes.
-    #[must_use]
     pub fn terms(&self) -> &[LabelTerm] {
         &self.0
     }

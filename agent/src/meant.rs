@@ -4,7 +4,6 @@
 const ALIKE_MIN: u32 = 60;
 
 /// Returns the most similar known word, if it is similar enough.
-#[must_use]
 pub fn meant<'k>(word: &str, known: impl IntoIterator<Item = &'k str>) -> Option<&'k str> {
     let best = known.into_iter().max_by_key(|known| likeness(word, known));
     best.filter(|known| likeness(word, known) >= ALIKE_MIN)

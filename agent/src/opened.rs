@@ -107,7 +107,6 @@ pub enum PointError {
 
 impl PointError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Store(error) => error.code(),
@@ -295,67 +294,54 @@ impl OpenedPoint {
     }
 
     /// Returns the store's metadata for the backup. Only the signed fields are verified.
-    #[must_use]
     pub const fn info(&self) -> &PointInfo {
         &self.info
     }
     /// Returns the manifest with all items of the backup.
-    #[must_use]
     pub fn manifest(&self) -> &Arc<Manifest> {
         &self.manifest
     }
     /// Returns the sequence number of the backup for which the manifest was written.
-    #[must_use]
     pub const fn manifest_sequence(&self) -> Sequence {
         self.manifest_sequence
     }
     /// Returns the backup's keys.
-    #[must_use]
     pub const fn keyring(&self) -> &Arc<Keyring> {
         &self.keyring
     }
     /// Returns the key that signed the backup.
-    #[must_use]
     pub const fn signer(&self) -> &SigningPublicKey {
         &self.signer
     }
     /// Returns whether the backup's origin is verified.
-    #[must_use]
     pub const fn origin(&self) -> Origin {
         self.origin
     }
     /// Returns whether a user has replaced the backup's signer in the local pin store.
-    #[must_use]
     pub const fn is_signer_replaced(&self) -> bool {
         self.is_signer_replaced
     }
     /// Returns whether the backup is verified to be no older than the newest one seen, or `None` if
     /// the request was not for the newest backup.
-    #[must_use]
     pub const fn freshness(&self) -> Option<Freshness> {
         self.freshness
     }
     /// Returns the newest backup that this machine has seen, if it is newer than this one.
-    #[must_use]
     pub const fn newer_seen(&self) -> Option<Sequence> {
         self.newer_seen
     }
     /// Returns whether this is a safety file rather than a backup.
-    #[must_use]
     pub const fn is_safety_file(&self) -> bool {
         self.safety_file
     }
     /// Returns the paths of the items that were lost to damage and are omitted from the manifest.
-    #[must_use]
     pub fn lost(&self) -> &[String] {
         &self.lost
     }
     /// Returns the store from which the backup is read.
-    #[must_use]
     pub fn store(&self) -> &SharedStore {
         &self.store
     }
-    #[must_use]
     pub const fn env(&self) -> &Env {
         &self.env
     }

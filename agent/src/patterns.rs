@@ -53,7 +53,6 @@ pub struct PatternError {
 
 impl PatternError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         Code::InvalidArgument
     }
@@ -253,14 +252,12 @@ impl Patterns {
     }
 
     /// Returns whether any pattern matches this directory, relative to the root.
-    #[must_use]
     pub fn matches_directory(&self, path: &[u8]) -> bool {
         let is_one = |set: &GlobSet| set.is_match(OsStr::from_bytes(path));
         self.matches(path) || self.directories.as_deref().is_some_and(is_one)
     }
 
     /// Returns whether any pattern matches a backup item of this kind at `path`.
-    #[must_use]
     pub fn matches_item(&self, path: &[u8], kind: ItemKind) -> bool {
         match kind {
             ItemKind::Directory => self.matches_directory(path),
@@ -269,7 +266,6 @@ impl Patterns {
     }
 
     /// Returns whether any pattern matches this path, relative to the root.
-    #[must_use]
     pub fn matches(&self, path: &[u8]) -> bool {
         !self.globs.is_empty()
             && (self.set.is_match(OsStr::from_bytes(path)) || self.shown_as(path).next().is_some())
@@ -359,13 +355,11 @@ impl Patterns {
         self.globs.iter().any(|glob| is_special(glob) && !has_wildcard(glob))
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.globs.is_empty()
     }
 
     /// Returns the patterns as written.
-    #[must_use]
     pub fn globs(&self) -> &[String] {
         &self.globs
     }
@@ -410,7 +404,6 @@ pub struct Selection {
 
 impl Selection {
     /// Returns whether the path is selected.
-    #[must_use]
     pub fn chooses(&self, path: &[u8]) -> bool {
         (self.include.is_empty() || self.include.matches(path)) && !self.exclude.matches(path)
     }

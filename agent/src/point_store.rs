@@ -159,7 +159,6 @@ mod hex_signature {
 
 impl PointInfo {
     /// Returns whether the backup equals its predecessor and has no manifest of its own.
-    #[must_use]
     pub const fn is_unchanged(&self) -> bool {
         self.statement.is_some()
     }
@@ -318,7 +317,6 @@ pub enum StoreError {
 
 impl StoreError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Api(error) => error.code(),

@@ -33,7 +33,6 @@ pub enum Phase {
 
 impl Phase {
     /// Returns the name used in the protocol, in JSON and on progress bars.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Waiting => "waiting",
@@ -68,7 +67,6 @@ pub struct ProgressEvent {
 
 impl ProgressEvent {
     /// Creates the first event of a phase, with all counters at zero.
-    #[must_use]
     pub const fn begin(phase: Phase) -> Self {
         Self { phase, items: 0, items_changed: 0, bytes_done: 0, bytes_total: 0 }
     }

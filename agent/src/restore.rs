@@ -74,7 +74,6 @@ impl<'p> Plan<'p> {
     }
 
     /// Builds a plan from separately planned parts.
-    #[must_use]
     pub fn of(parts: Vec<Box<dyn Part + 'p>>) -> Self {
         Self { parts, sources: BTreeSet::new() }
     }
@@ -90,20 +89,17 @@ impl<'p> Plan<'p> {
     }
 
     /// Returns the sources whose items are restored.
-    #[must_use]
     pub const fn sources(&self) -> &BTreeSet<String> {
         &self.sources
     }
 
     /// Returns whether a newer backup on the coordinators could hold the data that is about to be
     /// overwritten.
-    #[must_use]
     pub fn needs_point(&self) -> bool {
         self.overwritten_live().next().is_some()
     }
 
     /// Returns whether `newest` holds the data that is about to be overwritten.
-    #[must_use]
     pub fn is_kept_in(&self, newest: &OpenedPoint) -> bool {
         self.overwritten_live().all(|part| part.is_kept_in(newest))
     }

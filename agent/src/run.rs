@@ -65,7 +65,6 @@ pub enum AgentError {
 
 impl AgentError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Home(error) => error.code(),

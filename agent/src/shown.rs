@@ -22,20 +22,17 @@ const fn acts(c: char) -> bool {
 }
 
 /// Returns the text on one line, with unsafe characters escaped.
-#[must_use]
 pub fn plain(text: &str) -> String {
     escaped(text, |c| acts(c).then(|| c.escape_default().to_string()))
 }
 
 /// Escapes unsafe characters but keeps newlines.
-#[must_use]
 pub fn plain_lines(text: &str) -> String {
     escaped(text, |c| (acts(c) && c != '\n').then(|| c.escape_default().to_string()))
 }
 
 /// Escapes unsafe characters in JSON text without changing its value. The unsafe characters that
 /// JSON leaves unescaped can occur only inside strings.
-#[must_use]
 pub fn plain_json(text: &str) -> String {
     escaped(text, |c| (acts(c) && c != '\n').then(|| format!("\\u{:04x}", u32::from(c))))
 }
@@ -55,7 +52,6 @@ fn escaped(text: &str, escape: impl Fn(char) -> Option<String>) -> String {
 }
 
 /// Formats a path for display. Invalid UTF-8 is replaced.
-#[must_use]
 pub fn path(path: impl AsRef<Path>) -> String {
     plain(&path.as_ref().to_string_lossy())
 }

@@ -67,12 +67,10 @@ impl Version {
     /// Length in bytes.
     pub const BYTES: usize = 16;
 
-    #[must_use]
     pub const fn new(bytes: [u8; Self::BYTES]) -> Self {
         Self(bytes)
     }
 
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8; Self::BYTES] {
         &self.0
     }
@@ -194,7 +192,6 @@ pub struct SourceError {
 
 impl SourceError {
     /// Creates an error. The message should name the source.
-    #[must_use]
     pub fn new(source: &str, code: Code, words: String) -> Self {
         Self { source_name: source.to_owned(), code, words, cause: None }
     }
@@ -216,13 +213,11 @@ impl SourceError {
     }
 
     /// Returns the name of the unreachable source.
-    #[must_use]
     pub fn source_name(&self) -> &str {
         &self.source_name
     }
 
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         self.code
     }
@@ -274,7 +269,6 @@ pub struct End {
 
 impl End {
     /// Creates the metadata for an entry that is not a file and did not change during the read.
-    #[must_use]
     pub const fn of(version: Option<Version>) -> Self {
         Self {
             attributes: Attributes::PRIVATE,

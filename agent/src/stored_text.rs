@@ -39,7 +39,6 @@ const DESCRIPTIONS: [(&str, &str); 6] = [
 ];
 
 /// Returns the displayed form of the reason why a source is incomplete or failed.
-#[must_use]
 pub fn reason(stored: &str) -> String {
     if let Some((_, shown)) = SOURCE_REASONS.into_iter().find(|(text, _)| *text == stored) {
         return shown.to_owned();
@@ -56,7 +55,6 @@ fn counted(stored: &str) -> Option<String> {
 }
 
 /// Returns the displayed form of the description of a Vault or Consul record.
-#[must_use]
 pub fn description(stored: &str) -> String {
     let found = DESCRIPTIONS
         .into_iter()

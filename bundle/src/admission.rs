@@ -6,7 +6,6 @@ use crate::keys::RecoverySecret;
 
 impl RecoverySecret {
     /// Signs a statement that the redeemer of a token becomes an admin.
-    #[must_use]
     pub fn sign_admission(&self, admission: &AdminAdmission) -> [u8; 64] {
         self.signing_key().sign_raw(&admission.signing_input())
     }

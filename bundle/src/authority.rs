@@ -77,7 +77,6 @@ pub enum AuthorityError {
 
 impl AuthorityError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::NotOne | Self::Damaged => Code::Damaged,

@@ -50,12 +50,10 @@ impl BlobId {
     pub const LEN: usize = 32;
 
     /// Wraps raw bytes.
-    #[must_use]
     pub const fn from_bytes(bytes: [u8; 32]) -> Self {
         Self(bytes)
     }
     /// Returns the raw bytes.
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 32] {
         &self.0
     }
@@ -103,12 +101,10 @@ pub struct BlobRef {
 
 impl BlobRef {
     /// Returns the length of the whole record.
-    #[must_use]
     pub const fn record_len(&self) -> u64 {
         PREFIX_BYTES as u64 + self.sealed_len as u64
     }
     /// Returns the byte range of the record in the file.
-    #[must_use]
     pub const fn record_range(&self) -> Range<u64> {
         self.offset..self.offset.saturating_add(self.record_len())
     }
@@ -123,7 +119,6 @@ pub struct PlainBlob<'a> {
 
 impl PlainBlob<'_> {
     /// Returns the blob's ID.
-    #[must_use]
     pub const fn id(&self) -> BlobId {
         self.id
     }
@@ -141,12 +136,10 @@ pub struct SealedBlob {
 
 impl SealedBlob {
     /// Returns the blob's ID.
-    #[must_use]
     pub const fn id(&self) -> BlobId {
         self.id
     }
     /// Returns the record's bytes as they will be stored in the bundle.
-    #[must_use]
     pub fn record(&self) -> &[u8] {
         &self.record
     }
@@ -168,7 +161,6 @@ pub struct BlobSealer<'k> {
 
 impl<'k> BlobSealer<'k> {
     /// Creates a sealer for one cluster and bundle format.
-    #[must_use]
     pub fn new(
         format: BundleFormat,
         keyring: &'k Keyring,
@@ -208,7 +200,6 @@ pub struct BlobOpener<'k> {
 
 impl<'k> BlobOpener<'k> {
     /// Creates an opener for one cluster.
-    #[must_use]
     pub fn new(keyring: &'k Keyring, fleet: FleetId, cluster: ClusterId) -> Self {
         Self { keyring, decoder: Decoder::new(), fleet, cluster }
     }

@@ -77,7 +77,6 @@ impl<'k, W: Write> ConfigSealer<'k, W> {
     }
 
     /// Returns the number of bytes written so far, excluding the trailer.
-    #[must_use]
     pub const fn bytes_written(&self) -> u64 {
         self.file.written()
     }

@@ -72,7 +72,6 @@ pub enum SealError {
 
 impl SealError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Write(source) => match source.kind() {
@@ -284,7 +283,6 @@ pub enum OpenError {
 
 impl OpenError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Read(_) => Code::LocalIo,

@@ -44,12 +44,10 @@ pub struct Expect {
 
 impl Expect {
     /// Expects nothing. Integrity is still checked, but the origin is unverified.
-    #[must_use]
     pub fn anything() -> Self {
         Self::default()
     }
     /// Expects a file of this fleet and cluster.
-    #[must_use]
     pub fn of(fleet: FleetId, cluster: ClusterId) -> Self {
         Self { fleet: Some(fleet), cluster: Some(cluster), ..Self::default() }
     }

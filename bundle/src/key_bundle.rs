@@ -33,7 +33,6 @@ pub struct Secrets(BTreeMap<BlobId, Zeroizing<Vec<u8>>>);
 
 impl Secrets {
     /// Creates an empty set.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -44,7 +43,6 @@ impl Secrets {
         id
     }
     /// Returns the secret with this ID.
-    #[must_use]
     pub fn get(&self, id: &BlobId) -> Option<&[u8]> {
         self.0.get(id).map(|secret| secret.as_slice())
     }
@@ -57,12 +55,10 @@ impl Secrets {
         self.0.retain(|id, _| needed.contains(id));
     }
     /// Returns the number of secrets.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
     /// Returns whether there are no secrets.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -89,7 +85,6 @@ pub struct KeyNeeds {
 
 impl KeyNeeds {
     /// Collects the requirements of these items.
-    #[must_use]
     pub fn of<'a>(items: impl IntoIterator<Item = &'a Item>) -> Self {
         let mut needs = Self::default();
         for piece in items.into_iter().flat_map(|item| &item.content) {

@@ -60,7 +60,6 @@ pub enum KeyFileError {
 
 impl KeyFileError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::Missing { .. } => Code::KeyMissing,
@@ -73,7 +72,6 @@ impl KeyFileError {
 
     /// Returns whether the file may hold a valid key of another kind or version. Such a file must
     /// not be overwritten.
-    #[must_use]
     pub const fn is_of_another(&self) -> bool {
         matches!(self, Self::Version { .. } | Self::WrongKind { .. })
     }

@@ -60,7 +60,6 @@ pub struct Keyring {
 
 impl Keyring {
     /// Creates the keyring of a new lineage, with a new DEK and blob ID secret.
-    #[must_use]
     pub fn create(
         lineage: u32,
         kek: &Kek,
@@ -89,46 +88,38 @@ impl Keyring {
     }
 
     /// Returns the number of times the key chain was restarted.
-    #[must_use]
     pub const fn lineage(&self) -> u32 {
         self.lineage
     }
     /// Returns the cluster's signing key.
-    #[must_use]
     pub const fn signing_key(&self) -> &SigningKey {
         &self.signing
     }
 
     /// Computes the blob ID of a plaintext.
-    #[must_use]
     pub fn blob_id(&self, plaintext: &[u8]) -> BlobId {
         let mut mac = self.blob_id_mac.clone();
         mac.update(plaintext);
         BlobId::from_bytes(mac.finalize().into_bytes().into())
     }
     /// Pairs a plaintext with its ID, so that the caller can encrypt it only if the ID is new.
-    #[must_use]
     pub fn identify<'a>(&self, plaintext: &'a [u8]) -> PlainBlob<'a> {
         PlainBlob { id: self.blob_id(plaintext), plaintext }
     }
 
     /// Returns the DEK that encrypts new blobs.
-    #[must_use]
     pub fn current_dek(&self) -> DekId {
         self.current().id
     }
     /// Returns the IDs of all DEKs, sorted as in bundle headers.
-    #[must_use]
     pub fn dek_ids(&self) -> Vec<DekId> {
         self.deks.iter().map(|dek| dek.id).collect::<BTreeSet<_>>().into_iter().collect()
     }
     /// Returns whether the keyring has this DEK.
-    #[must_use]
     pub fn has_dek(&self, id: &DekId) -> bool {
         self.dek(id).is_some()
     }
     /// Returns whether the current DEK is 30 days old, so that [`Keyring::add_dek`] is due.
-    #[must_use]
     pub fn dek_due(&self, now: LogTime) -> bool {
         now.millis_since(self.current().created) >= DEK_LIFETIME_MILLIS
     }
@@ -155,13 +146,11 @@ impl Keyring {
     }
 
     /// Returns the generation of the KEK that wraps new key bundles.
-    #[must_use]
     pub fn kek_generation(&self) -> Generation {
         self.current_kek().generation
     }
     /// Returns the newest generation of this KEK, if the keyring has it. A KEK that was reinstated
     /// has several generations. Each comparison takes constant time.
-    #[must_use]
     pub fn generation_of(&self, kek: &Kek) -> Option<Generation> {
         let offered = kek.secret().expose();
         self.keks

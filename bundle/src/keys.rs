@@ -54,7 +54,6 @@ pub struct Kek(Secret32);
 
 impl Kek {
     /// Generates a random key.
-    #[must_use]
     pub fn generate(random: &dyn Random) -> Self {
         Self(Secret32::random(random))
     }
@@ -63,12 +62,10 @@ impl Kek {
         one_part(&KEK_FILE, text).map(Self)
     }
     /// Returns the text form, as stored in the key file or the `strongroom-store-secret` Secret.
-    #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         KEK_FILE.print(&[self.0.expose()])
     }
     /// Compares two keys in constant time.
-    #[must_use]
     pub fn is(&self, other: &Self) -> bool {
         self.0.expose()[..].ct_eq(&other.0.expose()[..]).into()
     }
@@ -85,7 +82,6 @@ pub struct SigningKey(Box<ed25519_dalek::SigningKey>);
 
 impl SigningKey {
     /// Generates a random key.
-    #[must_use]
     pub fn generate(random: &dyn Random) -> Self {
         Self::from_seed(&Secret32::random(random))
     }
@@ -94,17 +90,14 @@ impl SigningKey {
         one_part(&SIGNING_FILE, text).map(|seed| Self::from_seed(&seed))
     }
     /// Returns the text form.
-    #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         SIGNING_FILE.print(&[self.0.as_bytes()])
     }
     /// Returns the public key.
-    #[must_use]
     pub fn public(&self) -> SigningPublicKey {
         SigningPublicKey::from_bytes(self.0.verifying_key().to_bytes())
     }
     /// Signs a statement that a backup equals its predecessor.
-    #[must_use]
     pub fn sign_statement(&self, statement: &PointStatement) -> [u8; 64] {
         self.0.sign(&statement.signing_input()).to_bytes()
     }
@@ -142,7 +135,6 @@ pub struct RecoverySecret(Secret32);
 
 impl RecoverySecret {
     /// Generates a random key.
-    #[must_use]
     pub fn generate(random: &dyn Random) -> Self {
         Self(Secret32::random(random))
     }
@@ -152,12 +144,10 @@ impl RecoverySecret {
         one_part(&RECOVERY_SECRET_FILE, text).map(Self)
     }
     /// Returns the contents of `recovery.key`.
-    #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         RECOVERY_SECRET_FILE.print(&[self.0.expose()])
     }
     /// Returns the public keys, which coordinators and agents may hold.
-    #[must_use]
     pub fn public(&self) -> RecoveryPublic {
         let (_, hpke) = self.hpke_pair();
         let signing = self.signing_key();

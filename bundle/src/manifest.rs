@@ -64,7 +64,6 @@ pub enum ManifestError {
 
 impl ManifestError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::Item { .. } | Self::Order { .. } | Self::Field { .. } | Self::Totals => {
@@ -115,7 +114,6 @@ pub enum Form {
 
 impl Form {
     /// Returns "full" or "delta".
-    #[must_use]
     pub const fn as_str(&self) -> &'static str {
         match self {
             Self::Full => "full",
@@ -123,7 +121,6 @@ impl Form {
         }
     }
     /// Returns the base of a delta, or zero for a full manifest, as in the clear header.
-    #[must_use]
     pub const fn base(&self) -> BundleId {
         match self {
             Self::Full => BundleId::ZERO,
@@ -151,7 +148,6 @@ pub struct Totals {
 
 impl Totals {
     /// Computes the totals of a list of items.
-    #[must_use]
     pub fn of<'a>(items: impl IntoIterator<Item = &'a Item>) -> Self {
         items.into_iter().fold(Self::default(), |sum, item| Self {
             items: sum.items + 1,
@@ -292,7 +288,6 @@ pub enum Location {
 
 impl Piece {
     /// Creates a piece for a blob in a config bundle.
-    #[must_use]
     pub const fn in_config(bundle: BundleId, blob: &BlobRef) -> Self {
         Self::Blob {
             id: blob.id,
@@ -306,7 +301,6 @@ impl Piece {
         }
     }
     /// Returns the content length in bytes.
-    #[must_use]
     pub const fn plain_len(&self) -> u64 {
         match self {
             Self::Blob { plain_len, .. } => *plain_len as u64,
@@ -314,7 +308,6 @@ impl Piece {
         }
     }
     /// Returns the bundle and blob reference, if the piece is in a config bundle.
-    #[must_use]
     pub const fn config_blob(&self) -> Option<(BundleId, BlobRef)> {
         match *self {
             Self::Blob {
@@ -329,7 +322,6 @@ impl Piece {
 
 impl ItemKind {
     /// Returns whether the item has byte content, which is restored to a directory as a file.
-    #[must_use]
     pub const fn is_bytes(self) -> bool {
         matches!(self, Self::File | Self::Object)
     }
@@ -337,7 +329,6 @@ impl ItemKind {
 
 impl Item {
     /// Returns whether two items have the same content, regardless of where it is stored.
-    #[must_use]
     pub fn same_content(&self, other: &Self) -> bool {
         let stored = |piece: &Piece| match *piece {
             Piece::Blob { id, plain_len, .. } => (Some(id), u64::from(plain_len)),
@@ -350,7 +341,6 @@ impl Item {
     }
 
     /// Returns whether two items are equal apart from their content.
-    #[must_use]
     pub fn same_metadata(&self, other: &Self) -> bool {
         if (self.kind, other.kind) == (ItemKind::Record, ItemKind::Record) {
             // A record's only metadata is the time at which its content changed.
@@ -461,14 +451,12 @@ impl Manifest {
 
     /// Returns the config bundles that hold the listed items. A delta backup also needs those of
     /// its base.
-    #[must_use]
     pub fn config_bundles(&self) -> BTreeSet<BundleId> {
         self.pieces().filter_map(Piece::config_blob).map(|(bundle, _)| bundle).collect()
     }
 
     /// Returns the keys and secrets that the listed items require. The DEKs of the manifest files,
     /// including a delta's base, are also required: see [`KeyNeeds::add_file`].
-    #[must_use]
     pub fn key_needs(&self) -> KeyNeeds {
         KeyNeeds::of(&self.items)
     }

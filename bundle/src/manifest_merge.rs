@@ -122,7 +122,6 @@ pub struct Change<'a> {
 }
 
 /// Compares two sorted item lists of one cluster, ignoring where their blobs are stored.
-#[must_use]
 pub fn diff<'a>(old: &'a [Item], new: &'a [Item]) -> Diff<'a> {
     let mut diff = Diff::default();
     for pair in pairs(old, new) {

@@ -44,13 +44,11 @@ impl RecoveryPublic {
         RecoveryPublicFile::from_text(text).map(|file| file.public)
     }
     /// Returns the version 1 text, which has no shares. The fingerprint is in a comment.
-    #[must_use]
     pub fn to_text(&self) -> String {
         let body = RECOVERY_PUBLIC_FILE.print(&[&self.hpke, &self.signing]);
         format!("# fingerprint {}\n{}", self.fingerprint(), body.as_str())
     }
     /// Returns the fingerprint that users compare, and that headers and wrapped keys refer to.
-    #[must_use]
     pub fn fingerprint(&self) -> KeyFingerprint {
         KeyFingerprint::of_recovery_key(&self.hpke, &self.signing)
     }
@@ -93,7 +91,6 @@ impl RecoveryPublicFile {
     }
 
     /// Returns the text form: version 2 if there are shares, and version 1 otherwise.
-    #[must_use]
     pub fn to_text(&self) -> String {
         let Some(shares) = &self.shares else { return self.public.to_text() };
         let set = shares.set();

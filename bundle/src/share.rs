@@ -64,27 +64,22 @@ impl ShareSet {
     }
 
     /// Returns the set's random ID in hexadecimal.
-    #[must_use]
     pub fn id(&self) -> String {
         hex::encode(self.id)
     }
     /// Returns the number of shares needed to reconstruct the key.
-    #[must_use]
     pub const fn threshold(&self) -> u8 {
         self.threshold
     }
     /// Returns the number of shares in the set.
-    #[must_use]
     pub const fn total(&self) -> u8 {
         self.total
     }
     /// Returns whether the set claims to belong to the recovery key with this fingerprint.
-    #[must_use]
     pub fn is_of(&self, key: KeyFingerprint) -> bool {
         self.key == first_bytes(key)
     }
     /// Returns the set's random ID.
-    #[must_use]
     pub const fn id_bytes(&self) -> &[u8; SET_BYTES] {
         &self.id
     }
@@ -167,7 +162,6 @@ pub enum ShareError {
 
 impl ShareError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::Missing => Code::KeyMissing,
@@ -197,12 +191,10 @@ impl RecoveryShare {
     }
 
     /// Returns the set that the share belongs to.
-    #[must_use]
     pub const fn set(&self) -> &ShareSet {
         &self.set
     }
     /// Returns the share's one-based index in its set.
-    #[must_use]
     pub const fn index(&self) -> u8 {
         self.index
     }
@@ -218,7 +210,6 @@ impl RecoveryShare {
 
     /// Returns the digest that is recorded so that this share can be verified alone. It does not
     /// reveal the share, whose value is 32 random bytes.
-    #[must_use]
     pub fn digest(&self) -> [u8; 32] {
         Sha256::new().chain_update(DIGEST_DOMAIN).chain_update(&self.bytes()[..]).finalize().into()
     }
@@ -253,7 +244,6 @@ impl RecoveryShare {
     }
 
     /// Returns the text form: one line of character groups to write down or print.
-    #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         let hrp = Hrp::parse(PREFIX).expect("the prefix is lower-case letters");
         // Reserve the full size here and below, so that no reallocation leaves a copy behind.
@@ -274,7 +264,6 @@ impl RecoveryShare {
     }
 
     /// Returns the text of the file or printout for the share's holder.
-    #[must_use]
     pub fn to_file_text(&self) -> Zeroizing<String> {
         let Self { set, index, .. } = self;
         let mut text = Zeroizing::new(String::with_capacity(1024));

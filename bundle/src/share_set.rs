@@ -118,7 +118,6 @@ pub enum CombineError {
 
 impl CombineError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::None | Self::TooFew { .. } => Code::KeyMissing,
@@ -257,7 +256,6 @@ pub enum AttestError {
 
 impl AttestError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::OtherSet { .. } => Code::WrongKey,
@@ -276,7 +274,6 @@ pub struct ShareDigests {
 
 impl ShareDigests {
     /// Computes the digests. Returns `None` unless `shares` is a complete set in order.
-    #[must_use]
     pub fn of(shares: &[RecoveryShare]) -> Option<Self> {
         let set = *shares.first()?.set();
         let in_order =
@@ -295,7 +292,6 @@ impl ShareDigests {
     }
 
     /// Returns the share set.
-    #[must_use]
     pub const fn set(&self) -> &ShareSet {
         &self.set
     }

@@ -30,7 +30,6 @@ fn succession(
 
 impl RecoverySecret {
     /// Signs that `next` succeeds this key in this fleet.
-    #[must_use]
     pub fn sign_successor(&self, fleet: FleetId, next: &RecoveryPublic) -> [u8; 64] {
         let statement = succession(fleet, &self.public(), next);
         self.signing_key().sign_raw(&statement.signing_input())
@@ -39,7 +38,6 @@ impl RecoverySecret {
 
 impl SigningKey {
     /// Signs that a lineage belongs to this key.
-    #[must_use]
     pub fn sign_lineage(&self, statement: &LineageStatement) -> [u8; 64] {
         self.sign_raw(&statement.signing_input())
     }
@@ -48,7 +46,6 @@ impl SigningKey {
 impl RecoveryPublic {
     /// Returns whether every step from this pinned key to `newest` is signed. `former` lists the
     /// previous keys, oldest first. A key leads to itself without any steps.
-    #[must_use]
     pub fn leads_to(&self, fleet: FleetId, former: &[FormerRecovery], newest: &Self) -> bool {
         if self == newest {
             return true;

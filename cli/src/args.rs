@@ -106,7 +106,6 @@ pub enum Format {
 
 impl Format {
     /// Returns `true` for JSON and YAML.
-    #[must_use]
     pub const fn is_structured(self) -> bool {
         matches!(self, Self::Json | Self::Yaml)
     }

@@ -67,7 +67,6 @@ pub(crate) fn script(shell: Shell) -> String {
 }
 
 /// Returns the completion output, or `None` if this invocation is not a completion request.
-#[must_use]
 pub fn answer() -> Option<Vec<u8>> {
     let shell = Shell::from_str(&std::env::var(VARIABLE).ok()?, false).ok()?;
     let words: Vec<OsString> = std::env::args_os().skip(2).collect();

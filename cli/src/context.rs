@@ -46,7 +46,6 @@ const LOOK: Duration = Duration::from_secs(2);
 
 impl Context {
     /// Creates the context for this process. `home` is the user's home directory.
-    #[must_use]
     pub fn of_process(global: &Global, home: Option<PathBuf>) -> Self {
         let operator_dir = global
             .operator_dir
@@ -72,7 +71,6 @@ impl Context {
     }
 
     /// Returns the current time from the injected clock.
-    #[must_use]
     pub fn log_now(&self) -> LogTime {
         self.env.clock.now()
     }

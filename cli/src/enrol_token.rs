@@ -83,19 +83,16 @@ impl EnrolToken {
     }
 
     /// Returns the secret to present to the token's fleet.
-    #[must_use]
     pub fn secret(&self) -> &[u8; 32] {
         &self.secret
     }
 
     /// Returns the hash that the coordinators store.
-    #[must_use]
     pub fn hash(&self) -> [u8; 32] {
         enrol_token_hash(self.fleet, &self.secret)
     }
 
     /// Encodes the token as text.
-    #[must_use]
     pub fn to_text(&self) -> Zeroizing<String> {
         let mut bytes = Zeroizing::new(Vec::with_capacity(2048));
         bytes.extend_from_slice(&[VERSION, self.kind.number()]);

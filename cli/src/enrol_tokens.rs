@@ -187,7 +187,6 @@ impl Maker {
         })
     }
 
-    #[must_use]
     pub const fn client(&self) -> &Arc<FleetClient> {
         &self.client
     }
@@ -196,7 +195,6 @@ impl Maker {
 impl TokenView {
     /// Returns the command for the default directory of the agent's systemd unit or of the user's
     /// CLI.
-    #[must_use]
     pub fn pasted(&self) -> String {
         match self.operator.is_empty() {
             true => {

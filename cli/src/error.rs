@@ -51,7 +51,6 @@ impl CliError {
 
     /// Signals that standard output was closed, for example by `head`. The process exits silently
     /// and successfully.
-    #[must_use]
     pub fn reader_gone() -> Self {
         Self { silent: true, ..Self::new(Code::LocalIo, "standard output was closed") }
     }
@@ -127,25 +126,21 @@ impl CliError {
     }
 
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         self.code
     }
 
     /// Returns the message without the code and remedy.
-    #[must_use]
     pub fn message(&self) -> &str {
         &self.message
     }
 
     /// Returns the process exit code.
-    #[must_use]
     pub fn exit_code(&self) -> ExitCode {
         if self.silent { ExitCode::SUCCESS } else { ExitCode::from(self.code.exit_code()) }
     }
 
     /// Renders the error for standard error. Returns `None` for a silent error.
-    #[must_use]
     pub fn render(&self, format: Format) -> Option<String> {
         if self.silent {
             return None;

@@ -17,7 +17,6 @@ pub const MEANINGS: [(u8, &str); 10] = [
 ];
 
 /// Returns the text for `strongroom explain exit-codes` and the manual page.
-#[must_use]
 pub fn help() -> String {
     let mut text = String::from("Exit codes:\n");
     for (exit_code, meaning) in MEANINGS {

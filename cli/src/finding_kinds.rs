@@ -11,7 +11,6 @@ pub enum Teller {
 }
 
 impl Teller {
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Coordinator => "coordinator",
@@ -20,7 +19,6 @@ impl Teller {
     }
 
     /// Returns the commands that show the component's log in a standard `deploy` installation.
-    #[must_use]
     pub const fn logs(self) -> &'static [&'static str] {
         match self {
             Self::Coordinator => &["journalctl -u strongroom-coordinator -e"],
@@ -33,7 +31,6 @@ impl Teller {
 
     /// Returns the config key of the component's directory and its path in a standard `deploy`
     /// installation.
-    #[must_use]
     pub const fn directory(self) -> (&'static str, &'static str) {
         match self {
             Self::Coordinator => ("data_dir", "/var/lib/strongroom/coordinator/data"),
@@ -52,7 +49,6 @@ pub fn all() -> impl Iterator<Item = (Teller, &'static FindingKind)> {
 }
 
 /// Describes a kind's severity, including the conditions under which it differs.
-#[must_use]
 pub fn severities(kind: &FindingKind) -> String {
     let others = kind.otherwise.iter();
     let others = others.map(|(severity, when)| format!("; {} {when}", severity.as_str()));
@@ -60,7 +56,6 @@ pub fn severities(kind: &FindingKind) -> String {
 }
 
 /// Returns the first sentence of a finding's description.
-#[must_use]
 pub fn first_sentence(meaning: &str) -> &str {
     meaning.find(". ").map_or(meaning, |end| &meaning[..=end])
 }

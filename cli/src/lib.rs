@@ -102,7 +102,6 @@ async fn verb(cli: Cli, context: &Context) -> Result<()> {
 }
 
 /// Returns whether the command is a long-running server, which logs its activity.
-#[must_use]
 pub const fn is_server(cli: &Cli) -> bool {
     match &cli.command {
         Command::Coordinator(verb) => verb.runs(),
@@ -114,7 +113,6 @@ pub const fn is_server(cli: &Cli) -> bool {
 
 /// Returns whether the command is a Kubernetes restore, which mostly sends thousands of small API
 /// requests.
-#[must_use]
 pub fn restores_objects(cli: &Cli) -> bool {
     matches!(&cli.command, Command::Restore(arguments) if arguments.is_to_kubernetes())
 }

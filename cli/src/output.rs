@@ -38,7 +38,6 @@ static WIDE_OUTPUT: AtomicBool = AtomicBool::new(false);
 static YAML_STARTED: AtomicBool = AtomicBool::new(false);
 
 /// Whether `-o wide` asks for details that tables hide by default.
-#[must_use]
 pub fn is_wide() -> bool {
     WIDE_OUTPUT.load(Ordering::Relaxed)
 }
@@ -49,7 +48,6 @@ fn yaml_separator() -> &'static str {
 }
 
 /// Returns the final text for standard error: the error, if any, and the warnings that are still queued.
-#[must_use]
 pub fn final_report(error: Option<&CliError>, format: Format) -> Option<String> {
     let report = warnings::final_report(error.and_then(|error| error.render(format)))?;
     Some(match format {
@@ -81,14 +79,12 @@ pub struct Screen {
 impl Screen {
     /// Creates the handle for this process. Progress bars are shown only for table output on a
     /// terminal.
-    #[must_use]
     pub fn of_process(format: Format) -> Self {
         WIDE_OUTPUT.fetch_or(format == Format::Wide, Ordering::Relaxed);
         Self { format, progress: !format.is_structured() && std::io::stderr().is_terminal() }
     }
 
     /// Returns `true` if the output format is JSON or YAML.
-    #[must_use]
     pub fn is_json(&self) -> bool {
         self.format.is_structured()
     }
@@ -219,13 +215,11 @@ impl Screen {
     }
 
     /// Creates a progress bar that counts bytes. It is hidden unless the output is interactive.
-    #[must_use]
     pub fn byte_bar(&self) -> ProgressBar {
         self.bar("{spinner} {msg:<12} {bytes:>12} of {total_bytes:<12} {binary_bytes_per_sec} {wide_bar}")
     }
 
     /// Creates a progress bar that counts items. It is hidden unless the output is interactive.
-    #[must_use]
     pub fn count_bar(&self) -> ProgressBar {
         self.bar("{spinner} {msg:<12} {pos:>8} of {len:<8} {wide_bar}")
     }
@@ -262,7 +256,6 @@ pub struct Rows {
 
 impl Rows {
     /// Creates an empty table with these column names.
-    #[must_use]
     pub fn new(head: &[&str]) -> Self {
         Self {
             cells: vec![head.iter().map(|name| (*name).to_owned()).collect()],
@@ -299,20 +292,17 @@ impl Rows {
     }
 
     /// Returns `true` if the table has no rows.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.cells.len() == 1
     }
 
     /// Renders the table with trimmed, newline-terminated lines. On a terminal, it is fitted to the
     /// width. Otherwise each row is one line.
-    #[must_use]
     pub fn render(&self) -> String {
         fit::table(&self.cells, &self.details, columns().map(usize::from))
     }
 
     /// Renders each row on one line even on a terminal, for values that users copy.
-    #[must_use]
     pub fn render_unbroken(&self) -> String {
         fit::table(&self.cells, &self.details, None)
     }
@@ -333,13 +323,11 @@ fn width_of(stream: &impl AsFd) -> Option<u16> {
 }
 
 /// Formats a label and a sentence, wrapped to the terminal with a hanging indent.
-#[must_use]
 pub fn labelled(label: &str, sentence: &str) -> String {
     sheet(&[(label, sentence)])
 }
 
 /// Formats several labeled sentences with aligned labels.
-#[must_use]
 pub fn sheet(rows: &[(&str, &str)]) -> String {
     wrapped(rows, columns())
 }
@@ -363,7 +351,6 @@ fn lines(table: &Table) -> String {
 }
 
 /// Quotes a word so that bash, zsh and fish all read it unchanged.
-#[must_use]
 pub fn quoted(word: &str) -> String {
     let plain = |c: char| c.is_ascii_alphanumeric() || "-_./:@=,+".contains(c);
     // zsh expands a leading `=`.

@@ -22,7 +22,6 @@ pub struct Files {
 
 impl Files {
     /// Records the owner of `directory`, or of its parent if it does not exist yet.
-    #[must_use]
     pub fn below(directory: &Path) -> Self {
         let found = std::fs::metadata(directory);
         let found = found.or_else(|_| std::fs::metadata(directory.parent().unwrap_or(directory)));
@@ -53,7 +52,6 @@ impl Files {
     }
 
     /// Adds a remedy to a permission error if a file in the directory belongs to another user.
-    #[must_use]
     pub fn explain(&self, error: CliError) -> CliError {
         if !error.message().contains("(os error 13)") {
             return error;

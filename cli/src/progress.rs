@@ -8,7 +8,6 @@ use indicatif::ProgressBar;
 use crate::output::Screen;
 
 /// Returns a progress bar and the listener that updates it.
-#[must_use]
 pub fn shown(screen: &Screen) -> (ProgressBar, Arc<dyn Progress>) {
     let bar = screen.byte_bar();
     let moved = bar.clone();

@@ -31,7 +31,6 @@ pub struct ShareArgs {
 
 impl ShareArgs {
     /// Returns whether share files were passed or prompting was requested.
-    #[must_use]
     pub fn are_given(&self) -> bool {
         self.shares || !self.share.is_empty()
     }
@@ -92,20 +91,17 @@ impl Recovery {
         .with_remedy(self.other_key_remedy()))
     }
 
-    #[must_use]
     pub const fn secret(&self) -> &RecoverySecret {
         &self.secret
     }
 
     /// Returns the key and the remedy to show if it turns out to be the wrong one.
-    #[must_use]
     pub fn into_parts(self) -> (RecoverySecret, &'static str) {
         let remedy = self.other_key_remedy();
         (self.secret, remedy)
     }
 
     /// Returns the share set that the key was reconstructed from, if any.
-    #[must_use]
     pub const fn set(&self) -> Option<&ShareSet> {
         match &self.origin {
             Origin::File(_) => None,

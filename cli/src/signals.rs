@@ -56,7 +56,6 @@ pub struct Ending {
 
 impl Ending {
     /// Returns the token that is canceled when a graceful shutdown starts.
-    #[must_use]
     pub fn token(&self) -> CancellationToken {
         self.in_order.clone()
     }

@@ -83,7 +83,6 @@ impl Staging {
 
     /// Returns the directory to write to. When staging inside the target, dotfiles are discarded on
     /// completion.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.partial
     }

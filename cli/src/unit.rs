@@ -26,13 +26,11 @@ impl Server {
     }
 
     /// Returns the directory that the server's unit uses.
-    #[must_use]
     pub fn directory(self) -> String {
         format!("{HOME}/{}", self.name())
     }
 
     /// Returns the command that starts the server with `config`.
-    #[must_use]
     pub fn start(self, config: &Path) -> String {
         // The same check as sd_booted(3).
         self.start_on(config, Path::new("/run/systemd/system").is_dir())

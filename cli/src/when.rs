@@ -10,7 +10,6 @@ use proto_types::LogTime;
 pub use moment::{Moment, Sense, read};
 
 /// Returns the current time in the time zone of `TZ` or of this machine.
-#[must_use]
 pub fn present(tz: Option<&str>) -> Zoned {
     let now = Zoned::now();
     tz.and_then(without_rules).map_or(now.clone(), |zone| now.with_time_zone(zone))
@@ -51,7 +50,6 @@ pub fn seconds(text: &str) -> Result<u64, String> {
 }
 
 /// Formats a timestamp in local time, for tables.
-#[must_use]
 pub fn local(time: LogTime, zone: &TimeZone) -> String {
     match timestamp(time) {
         Some(moment) => moment.to_zoned(zone.clone()).strftime("%Y-%m-%d %H:%M:%S").to_string(),
@@ -60,7 +58,6 @@ pub fn local(time: LogTime, zone: &TimeZone) -> String {
 }
 
 /// Formats a timestamp for JSON: RFC 3339 in UTC with milliseconds.
-#[must_use]
 pub fn rfc3339(time: LogTime) -> String {
     match timestamp(time) {
         Some(moment) => {
@@ -75,7 +72,6 @@ fn timestamp(time: LogTime) -> Option<Timestamp> {
 }
 
 /// Formats the time elapsed between `then` and `now` in the largest suitable unit.
-#[must_use]
 pub fn age(then: LogTime, now: LogTime) -> String {
     let seconds = now.millis_since(then) / 1000;
     match seconds {
@@ -87,7 +83,6 @@ pub fn age(then: LogTime, now: LogTime) -> String {
 }
 
 /// Formats a duration to the second, in a form that [`length_ms`] accepts: `30min`, `1d12h`.
-#[must_use]
 pub fn duration(millis: u64) -> String {
     let (mut text, mut left) = (String::new(), millis / 1000);
     for (unit, seconds) in [("d", 86_400), ("h", 3600), ("min", 60), ("s", 1)] {

@@ -260,7 +260,6 @@ pub struct UpgradeConfig {
 
 impl UpgradeConfig {
     /// Returns the feature levels that this coordinator supports.
-    #[must_use]
     pub(crate) fn levels(self) -> Levels {
         Levels::up_to(self.level_max.map(Level::new))
     }
@@ -276,7 +275,6 @@ pub struct ConfigError {
 
 impl ConfigError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         Code::InvalidConfig
     }
@@ -628,7 +626,6 @@ fn place_of(text: &str, error: &toml::de::Error) -> String {
 
 impl RaftConfig {
     /// Returns how long a request waits for a leader before it fails with `UNAVAILABLE`.
-    #[must_use]
     pub const fn leader_patience(&self) -> Duration {
         Duration::from_millis(self.election_timeout_max_ms * 4)
     }
@@ -636,7 +633,6 @@ impl RaftConfig {
 
 impl Limits {
     /// Returns the disk space that bundles must leave free.
-    #[must_use]
     pub const fn disk_reserve(&self) -> ByteCount {
         ByteCount::new(self.disk_reserve_bytes)
     }

@@ -154,20 +154,17 @@ impl Offline {
     }
 
     /// Returns the summary of the directory.
-    #[must_use]
     pub const fn about(&self) -> &About {
         &self.about
     }
 
     /// Returns the fleet's root certificate and encrypted root key, if the state has them.
-    #[must_use]
     pub fn authority(&self) -> Option<(&[u8], &[u8])> {
         let authority = self.state.authority()?;
         Some((&authority.root_certificate, &authority.sealed_root_key))
     }
 
     /// Returns the names of all clusters, sorted.
-    #[must_use]
     pub fn clusters(&self) -> Vec<String> {
         let mut names: Vec<String> = self.state.clusters().map(|c| c.name.clone()).collect();
         names.sort();

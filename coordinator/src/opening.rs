@@ -68,7 +68,6 @@ pub struct Machine {
 
 impl Machine {
     /// Uses the operating system's disk and threads, and a sled ledger.
-    #[must_use]
     pub fn system() -> Self {
         Self {
             disk: Arc::new(RealDisk),

@@ -54,7 +54,6 @@ impl PolicyFile {
     }
 
     /// Returns the number of tests in the file.
-    #[must_use]
     pub const fn tests(&self) -> usize {
         self.tests.len()
     }

@@ -66,7 +66,6 @@ pub struct Plan {
 
 impl Plan {
     /// Returns whether this node is already the only voter, so that there is nothing to do.
-    #[must_use]
     pub fn is_alone(&self) -> bool {
         self.voters.settled() == Some(&BTreeSet::from([self.node])) && self.others.is_empty()
     }
@@ -231,7 +230,6 @@ pub async fn answering(
 
 /// Returns whether this node and the responding ones form a quorum, which makes a forced recovery
 /// unnecessary.
-#[must_use]
 pub fn is_unneeded(plan: &Plan, answering: &[Answering]) -> bool {
     let mut there: BTreeSet<NodeId> = answering.iter().map(|other| other.node).collect();
     there.insert(plan.node);

@@ -226,7 +226,6 @@ const EIO: i32 = 5;
 impl SnapshotFileError {
     /// Returns `true` if the file is damaged, so that parts of it may still be intact. See
     /// [`salvage`].
-    #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Io { source, .. } => source.raw_os_error() == Some(EIO),
@@ -235,7 +234,6 @@ impl SnapshotFileError {
     }
 
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Io { source, .. } if source.kind() == std::io::ErrorKind::StorageFull => {

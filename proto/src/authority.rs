@@ -49,14 +49,12 @@ pub struct Term {
 
 impl Term {
     /// Returns the defaults for a principal's first certificate, issued directly by the CA.
-    #[must_use]
     pub const fn first(party: &Party) -> Self {
         Self { generation: 0, life_ms: default_life_ms(party) }
     }
 
     /// Returns the terms for the fleet's first admin. The fleet enrolls this admin itself, so the
     /// generation is 1.
-    #[must_use]
     pub const fn founding(party: &Party) -> Self {
         Self { generation: 1, ..Self::first(party) }
     }
@@ -64,7 +62,6 @@ impl Term {
 
 /// Returns the default certificate lifetime. Coordinators get the longest, so that a fleet that was
 /// shut down for months can restart without intervention.
-#[must_use]
 pub const fn default_life_ms(party: &Party) -> u64 {
     match party {
         Party::Coordinator(_) => YEAR_MS,
@@ -109,20 +106,17 @@ impl Facts {
     }
 
     /// Returns the renewal time, at two thirds of the lifetime.
-    #[must_use]
     pub fn renews(&self) -> LogTime {
         self.made.plus_millis(self.ends.millis_since(self.made) / 3 * 2)
     }
 }
 
 /// Returns a certificate's SHA-256 digest, which tokens pin.
-#[must_use]
 pub fn certificate_digest(der: &[u8]) -> [u8; 32] {
     Sha256::digest(der)
 }
 
 /// Encodes a DER certificate as PEM.
-#[must_use]
 pub fn certificate_pem(der: &[u8]) -> String {
     pem::encode_config(
         &pem::Pem::new("CERTIFICATE", der),
@@ -163,13 +157,11 @@ impl PrivateKey {
     }
 
     /// Encodes the key as PEM. Store it only in a file that is readable by its owner alone.
-    #[must_use]
     pub fn to_pem(&self) -> Zeroizing<String> {
         Zeroizing::new(self.0.serialize_pem())
     }
 
     /// Returns the key as PKCS#8, for encryption.
-    #[must_use]
     pub fn as_der(&self) -> &[u8] {
         self.0.serialized_der()
     }
@@ -216,13 +208,11 @@ impl Root {
     }
 
     /// Returns the root certificate (DER), which all principals trust.
-    #[must_use]
     pub fn certificate(&self) -> &[u8] {
         &self.certificate
     }
 
     /// Returns the private key. It must be encrypted only to the recovery key.
-    #[must_use]
     pub const fn key(&self) -> &PrivateKey {
         &self.key
     }
@@ -294,31 +284,26 @@ impl Intermediate {
     }
 
     /// Returns the CA number, which is 0 for the fleet's first CA.
-    #[must_use]
     pub const fn number(&self) -> u32 {
         self.number
     }
 
     /// Returns its certificate and the root's as PEM, for the file next to its key.
-    #[must_use]
     pub fn chain(&self) -> &str {
         &self.chain
     }
 
     /// Returns the private key. Only coordinators may hold it.
-    #[must_use]
     pub const fn key(&self) -> &PrivateKey {
         &self.key
     }
 
     /// Returns the root certificate (DER).
-    #[must_use]
     pub fn root(&self) -> &[u8] {
         &self.root
     }
 
     /// Returns the expiry time, which also limits all certificates that it issued.
-    #[must_use]
     pub const fn ends(&self) -> LogTime {
         self.ends
     }

@@ -18,7 +18,6 @@ pub(crate) fn find_tls_error<'e>(error: &'e (dyn Error + 'static)) -> Option<&'e
 
 /// Explains an error that was caused by an expired or not yet valid certificate; `None` for any other error.
 /// `certificate` names it, as in "the coordinator's certificate".
-#[must_use]
 pub fn explain(error: &(dyn Error + 'static), certificate: &str) -> Option<String> {
     let rustls::Error::InvalidCertificate(error) = find_tls_error(error)? else { return None };
     match error {

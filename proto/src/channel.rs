@@ -40,7 +40,6 @@ impl Default for Deadlines {
 }
 
 /// Creates a channel that connects on first use and reconnects after a failure.
-#[must_use]
 pub fn lazy_channel(
     net: Arc<dyn Net>,
     address: &str,
@@ -51,7 +50,6 @@ pub fn lazy_channel(
 }
 
 /// Like [`lazy_channel`], but connects to the first address that responds.
-#[must_use]
 pub fn channel_to_any(
     net: Arc<dyn Net>,
     addresses: Vec<String>,

@@ -34,7 +34,6 @@ pub struct Env {
 
 impl Env {
     /// Returns the real operating system environment.
-    #[must_use]
     pub fn system() -> Self {
         Self {
             clock: Arc::new(SystemClock),
@@ -155,7 +154,6 @@ impl Connection {
     }
 
     /// Returns the remote address, if any.
-    #[must_use]
     pub const fn remote(&self) -> Option<SocketAddr> {
         self.remote
     }

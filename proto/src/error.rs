@@ -35,17 +35,14 @@ impl ApiError {
         Self { fact: Some(Box::new((key, value.to_string()))), ..self }
     }
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         self.code
     }
     /// Returns the message without the code.
-    #[must_use]
     pub fn message(&self) -> &str {
         &self.message
     }
     /// Returns `true` if the same call may succeed later.
-    #[must_use]
     pub const fn is_retryable(&self) -> bool {
         self.code.is_retryable()
     }

@@ -182,7 +182,6 @@ impl FleetClient {
 
     /// Returns each known coordinator's address with a client that calls only that coordinator,
     /// without retries.
-    #[must_use]
     pub fn each_alone(&self) -> Vec<(Arc<str>, Self)> {
         let alone = |known: &Known| Self {
             env: self.env.clone(),
@@ -204,12 +203,10 @@ impl FleetClient {
     }
 
     /// Returns the fleet's ID.
-    #[must_use]
     pub const fn fleet(&self) -> FleetId {
         self.fleet
     }
 
-    #[must_use]
     pub const fn env(&self) -> &Env {
         &self.env
     }
@@ -233,7 +230,6 @@ impl FleetClient {
     }
 
     /// Returns the coordinators that were discovered and not configured.
-    #[must_use]
     pub fn met(&self) -> Vec<String> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known[self.given..].iter().map(|known| known.address.as_ref().to_owned()).collect()
@@ -284,7 +280,6 @@ impl FleetClient {
 
     /// Returns the preferred channel and its address, for calls that this client does not retry,
     /// such as streams.
-    #[must_use]
     pub fn channel(&self) -> (Channel, Arc<str>) {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         let Known { address, channel } =
@@ -309,7 +304,6 @@ impl FleetClient {
     }
 
     /// Returns the error of an operation that is currently failing, if any.
-    #[must_use]
     pub fn trouble(&self) -> Option<ApiError> {
         let trouble = self.trouble.lock().unwrap_or_else(PoisonError::into_inner);
         trouble.values().next().cloned()
@@ -372,7 +366,6 @@ impl FleetClient {
 
     /// Converts the status of a call that this client does not retry, such as a stream. A
     /// superseded fleet is reported as unavailable.
-    #[must_use]
     pub fn heard(&self, status: Status, address: &str) -> ApiError {
         let newest = *self.newest.lock().unwrap_or_else(PoisonError::into_inner);
         match Generation::of(status.metadata()) {
@@ -523,7 +516,6 @@ impl FleetClient {
     }
 
     /// Returns the configured coordinator addresses.
-    #[must_use]
     pub fn given(&self) -> Vec<String> {
         let known = self.known.read().unwrap_or_else(PoisonError::into_inner);
         known[..self.given].iter().map(|known| known.address.as_ref().to_owned()).collect()
@@ -542,7 +534,6 @@ fn beside(out_of_reach: &ApiError, stranger: &ApiError) -> ApiError {
 
 /// Converts a coordinator's status to an error. A local disk error becomes `Unavailable`, because
 /// another coordinator may be able to serve the request.
-#[must_use]
 pub fn heard(status: Status) -> ApiError {
     let error = ApiError::from(status);
     match error.code() {

@@ -29,7 +29,6 @@ pub struct Generation {
 impl Generation {
     /// Returns `true` if this generation was superseded by `other`. A fleet that was restored later
     /// is not superseded, even if it used an older snapshot and so has a lower number.
-    #[must_use]
     pub fn is_before(self, other: Self) -> bool {
         self.number < other.number && !self.was_restored_after(other)
     }
@@ -40,7 +39,6 @@ impl Generation {
 
     /// Reads the generation from response metadata. Returns `None` for an older release or a fleet
     /// that is still empty.
-    #[must_use]
     pub fn of(answer: &MetadataMap) -> Option<Self> {
         answer.get(KEY)?.to_str().ok()?.parse().ok()
     }

@@ -32,7 +32,6 @@ pub enum Role {
 
 impl Role {
     /// Returns the role's name as used in certificates and messages.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -76,7 +75,6 @@ impl fmt::Display for Party {
 }
 
 /// Returns the server name that all coordinators of a fleet share and that clients verify.
-#[must_use]
 pub fn coordinator_server_name(fleet: FleetId) -> String {
     format!("coordinator.{fleet}.{SUFFIX}")
 }
@@ -84,7 +82,6 @@ pub fn coordinator_server_name(fleet: FleetId) -> String {
 impl Identity {
     /// Returns the DNS names for this identity's certificate. The first one identifies the
     /// principal.
-    #[must_use]
     pub fn dns_names(&self) -> Vec<String> {
         let fleet = self.fleet;
         match &self.party {

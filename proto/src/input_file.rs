@@ -33,7 +33,6 @@ impl InputLimit {
     pub const KUBECONFIG: Self = Self::new(32 * MIB, "a kubeconfig");
 
     /// A limit that a file format defines. `kind` completes the phrase "the limit for".
-    #[must_use]
     pub const fn new(bytes: usize, kind: &'static str) -> Self {
         Self { bytes, kind }
     }
@@ -80,7 +79,6 @@ impl InputLimit {
     }
 
     /// Returns the error for input that exceeds this limit.
-    #[must_use]
     pub fn exceeded(self) -> io::Error {
         let size = match self.bytes {
             bytes if bytes >= MIB => format!("{} MiB", bytes / MIB),
@@ -92,13 +90,11 @@ impl InputLimit {
 }
 
 /// Whether an error comes from an [`InputLimit`], and not from the operating system.
-#[must_use]
 pub fn is_too_large(error: &io::Error) -> bool {
     error.kind() == ErrorKind::FileTooLarge && error.raw_os_error().is_none()
 }
 
 /// Returns the error code for a failure to read an input file.
-#[must_use]
 pub fn error_code(error: &io::Error) -> Code {
     if is_too_large(error) { Code::InvalidArgument } else { Code::LocalIo }
 }

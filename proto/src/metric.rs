@@ -82,14 +82,12 @@ pub const PROCESS_EVERY: Duration = Duration::from_secs(5);
 const TICKS_PER_SECOND: u64 = 100;
 
 /// Converts a value for use in a metric. The loss of precision above 2^53 is negligible.
-#[must_use]
 #[allow(clippy::cast_precision_loss)]
 pub const fn as_f64(value: u64) -> f64 {
     value as f64
 }
 
 /// Converts a time to seconds since the Unix epoch.
-#[must_use]
 pub fn seconds(time: LogTime) -> f64 {
     as_f64(time.as_millis()) / 1000.0
 }
@@ -97,7 +95,6 @@ pub fn seconds(time: LogTime) -> f64 {
 /// Reads the process metrics from `/proc/self`, omitting unavailable values. The start time `began`
 /// is passed in because strongroom's systemd units hide the rest of `/proc`, including the boot
 /// time.
-#[must_use]
 pub fn process(began: LogTime) -> Vec<(Metric, u64)> {
     let read = |name| std::fs::read_to_string(format!("/proc/self/{name}")).unwrap_or_default();
     // Do not count the descriptor used to list the directory.

@@ -20,7 +20,6 @@ pub trait PageRequest: prost::Message + Clone {
     /// Sets the page size and token.
     fn set_page(&mut self, size: u64, token: String);
     /// Returns a copy with only the fields that filter and sort the rows.
-    #[must_use]
     fn question(&self) -> Self;
 }
 

@@ -250,7 +250,6 @@ impl TlsFiles {
     }
 
     /// Returns the PEM key left by an interrupted renewal.
-    #[must_use]
     pub fn left_key(&self) -> Option<Zeroizing<Vec<u8>>> {
         std::fs::read(self.key_next()).ok().map(Zeroizing::new)
     }

@@ -55,7 +55,6 @@ impl Schedule {
     }
 
     /// Formats the next few run times after `now`, which are easier to check than the pattern.
-    #[must_use]
     pub fn told(&self, now: LogTime) -> String {
         let times = std::iter::successors(self.next(now), |time| self.next(*time)).take(TOLD);
         let told = times.filter_map(|time| self.zoned(time));
@@ -64,14 +63,12 @@ impl Schedule {
     }
 
     /// Returns the last scheduled time at or before `now`, if any.
-    #[must_use]
     pub fn last(&self, now: LogTime) -> Option<LogTime> {
         let last = self.cron.find_previous_occurrence(&self.zoned(now)?, true).ok()?;
         millis(&last)
     }
 
     /// Returns the first scheduled time after `now`, if any.
-    #[must_use]
     pub fn next(&self, now: LogTime) -> Option<LogTime> {
         let next = self.cron.find_next_occurrence(&self.zoned(now)?, false).ok()?;
         millis(&next)

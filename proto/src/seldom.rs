@@ -25,7 +25,6 @@ impl<K: Ord> Default for Seldom<K> {
 }
 
 impl<K: Ord> Seldom<K> {
-    #[must_use]
     pub const fn new() -> Self {
         Self(Mutex::new(BTreeMap::new()))
     }

@@ -140,7 +140,6 @@ impl Doors {
     }
 
     /// Returns the usage of the total limit and of the agent limit.
-    #[must_use]
     pub fn taken(self, held: &Held) -> (Taken, Taken) {
         let now = lock(&held.0);
         let agents = Taken { held: now.agents, max: self.of_agents() };

@@ -180,7 +180,6 @@ pub fn install_crypto_provider() {
 
 impl TlsFiles {
     /// Resolves relative paths against `directory`.
-    #[must_use]
     pub fn relative_to(&self, directory: &Path) -> Self {
         Self {
             ca: directory.join(&self.ca),
@@ -236,7 +235,6 @@ impl TlsFiles {
 
 impl TlsMaterial {
     /// Returns the identity in the certificate.
-    #[must_use]
     pub const fn identity(&self) -> &Identity {
         &self.identity
     }
@@ -248,13 +246,11 @@ impl TlsMaterial {
     }
 
     /// Returns the current certificate's metadata, such as its issue time and expiry.
-    #[must_use]
     pub fn facts(&self) -> Facts {
         self.own.now().facts
     }
 
     /// Returns the current certificate (DER).
-    #[must_use]
     pub fn certificate(&self) -> Vec<u8> {
         self.own.now().certified.cert.first().map(|der| der.to_vec()).unwrap_or_default()
     }
@@ -273,7 +269,6 @@ impl TlsMaterial {
     }
 
     /// Returns the trusted roots (DER), newest first.
-    #[must_use]
     pub fn trusted(&self) -> Vec<Vec<u8>> {
         self.trust.roots()
     }
@@ -336,7 +331,6 @@ impl TlsMaterial {
     }
 
     /// Returns the TLS settings for a client of this fleet's coordinators.
-    #[must_use]
     pub fn client(&self) -> ClientTls {
         self.client.clone()
     }

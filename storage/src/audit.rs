@@ -18,7 +18,6 @@ pub struct AuditFiles {
 
 impl AuditFiles {
     /// Creates a handle without any I/O. The audit directory does not have to exist.
-    #[must_use]
     pub const fn new(home: DataDir) -> Self {
         Self { home }
     }

@@ -141,7 +141,6 @@ pub struct Listed {
 
 impl Bucket {
     /// Wraps an existing store. All object names start with `prefix`.
-    #[must_use]
     pub fn over(store: Arc<dyn ObjectStore>, prefix: &str, runtime: Handle) -> Self {
         let shown = store.to_string();
         let way = Way { store, without_checksums: None };
@@ -334,7 +333,6 @@ impl Bucket {
     }
 
     /// Returns a reader for the whole object.
-    #[must_use]
     pub fn reader(&self, name: &str) -> ObjectReader {
         ObjectReader::new(self.clone(), name)
     }

@@ -159,7 +159,6 @@ pub struct Space {
 
 impl Space {
     /// Returns `true` if `bytes` more can be written without using the reserve.
-    #[must_use]
     pub const fn has_room_for(self, bytes: u64) -> bool {
         self.free_bytes.saturating_sub(bytes) >= self.reserve_bytes && self.free_bytes >= bytes
     }
@@ -251,7 +250,6 @@ pub enum BundleError {
 
 impl BundleError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::Io { .. } => Code::LocalIo,

@@ -232,14 +232,12 @@ pub(crate) fn parent(path: &Path) -> &Path {
 }
 
 /// Returns `true` if the error means that the disk is full or a quota is exceeded.
-#[must_use]
 pub fn is_no_space(error: &io::Error) -> bool {
     matches!(error.kind(), io::ErrorKind::StorageFull | io::ErrorKind::QuotaExceeded)
 }
 
 /// Returns `true` if the process or the system has reached its open file limit (`EMFILE` or
 /// `ENFILE`).
-#[must_use]
 pub fn is_too_many_files(error: &io::Error) -> bool {
     const NUMBERS: [i32; 2] = [23, 24];
     error.raw_os_error().is_some_and(|number| NUMBERS.contains(&number))

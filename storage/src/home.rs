@@ -130,7 +130,6 @@ pub(crate) const REJOIN: &str = "remove this node from the fleet, then rejoin as
 
 impl HomeError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Io { source, .. } if disk::is_no_space(source) => Code::NoSpace,
@@ -325,7 +324,6 @@ impl DataDir {
     }
 
     /// Returns the feature level required to use the directory.
-    #[must_use]
     pub fn level(&self) -> Level {
         *self.inner.level.lock().unwrap_or_else(PoisonError::into_inner)
     }
@@ -350,42 +348,34 @@ impl DataDir {
     }
 
     /// Returns the disk that the directory is on.
-    #[must_use]
     pub fn disk(&self) -> &Arc<dyn Disk> {
         &self.inner.disk
     }
     /// Returns the directory's path.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.inner.path
     }
     /// Returns the directory's owner.
-    #[must_use]
     pub fn identity(&self) -> HomeIdentity {
         self.inner.identity
     }
     /// Returns the directory of the Raft log and vote.
-    #[must_use]
     pub fn log_dir(&self) -> PathBuf {
         self.inner.path.join("log")
     }
     /// Returns the directory of the Raft snapshots.
-    #[must_use]
     pub fn snapshots_dir(&self) -> PathBuf {
         self.inner.path.join("snapshots")
     }
     /// Returns the directory of the bundles.
-    #[must_use]
     pub fn bundles_dir(&self) -> PathBuf {
         self.inner.path.join("bundles")
     }
     /// Returns the directory of the audit log's closed segments.
-    #[must_use]
     pub fn audit_dir(&self) -> PathBuf {
         self.inner.path.join("audit")
     }
     /// Returns the directory of the ledger. It may be deleted at any time and is then rebuilt.
-    #[must_use]
     pub fn ledger_dir(&self) -> PathBuf {
         self.inner.path.join("ledger")
     }

@@ -189,7 +189,6 @@ pub enum LedgerError {
 
 impl LedgerError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Sled { source: sled::Error::Io(error), .. } | Self::Io { source: error, .. }

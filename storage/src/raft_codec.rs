@@ -53,7 +53,6 @@ pub enum CodecError {
 
 impl CodecError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::UnsupportedVersion { .. } => Code::UnsupportedVersion,
@@ -144,7 +143,6 @@ enum PayloadForm {
 struct BlankForm {}
 
 /// Encodes a log entry.
-#[must_use]
 pub fn encode_entry(entry: &Entry) -> Vec<u8> {
     let payload = match &entry.payload {
         EntryPayload::Blank => PayloadForm::Blank(BlankForm {}),
@@ -169,7 +167,6 @@ pub fn decode_entry(bytes: &[u8]) -> Result<Entry, CodecError> {
 }
 
 /// Encodes a vote.
-#[must_use]
 pub fn encode_vote(vote: &Vote) -> Vec<u8> {
     versioned(&VoteForm {
         term: vote.leader_id.term,
@@ -188,7 +185,6 @@ pub fn decode_vote(bytes: &[u8]) -> Result<Vote, CodecError> {
 }
 
 /// Encodes a log ID.
-#[must_use]
 pub fn encode_log_id(id: &LogId) -> Vec<u8> {
     versioned(&log_id_form(id))
 }
@@ -199,7 +195,6 @@ pub fn decode_log_id(bytes: &[u8]) -> Result<LogId, CodecError> {
 }
 
 /// Encodes a membership and its log ID.
-#[must_use]
 pub fn encode_stored_membership(stored: &StoredMembership) -> Vec<u8> {
     versioned(&stored_membership_form(stored))
 }
@@ -210,7 +205,6 @@ pub fn decode_stored_membership(bytes: &[u8]) -> Result<StoredMembership, CodecE
 }
 
 /// Encodes snapshot metadata.
-#[must_use]
 pub fn encode_snapshot_meta(meta: &SnapshotMeta) -> Vec<u8> {
     versioned(&SnapshotMetaForm {
         last_log_id: meta.last_log_id.as_ref().map(log_id_form),

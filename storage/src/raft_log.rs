@@ -60,26 +60,22 @@ impl RaftLogStore {
     }
 
     /// Returns the range of entries, which is needed to open the snapshot store.
-    #[must_use]
     pub fn bounds(&self) -> LogBounds {
         self.lock().bounds()
     }
 
     /// Returns the vote and the last entry that is known to be committed, read at the same time.
-    #[must_use]
     pub fn vote_and_committed(&self) -> (Option<Vote>, Option<LogId>) {
         let memory = self.lock();
         (memory.vote, memory.committed.max(memory.bounds().purged))
     }
 
     /// Returns the fdatasync latency statistics.
-    #[must_use]
     pub fn sync_times(&self) -> SyncTimes {
         self.log.sync_times()
     }
 
     /// Returns the write failure that stopped the log, if any. Health checks report it.
-    #[must_use]
     pub fn poisoned(&self) -> Option<String> {
         self.log.poisoned()
     }
@@ -161,7 +157,6 @@ impl RaftLogStore {
     }
 
     /// Returns the number of the oldest segment file on disk.
-    #[must_use]
     pub fn oldest_file(&self) -> u64 {
         self.log.oldest_segment()
     }

@@ -11,15 +11,12 @@ use serde::{Deserialize, Serialize};
 pub struct Command(Bytes);
 
 impl Command {
-    #[must_use]
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         Self(bytes.into())
     }
-    #[must_use]
     pub const fn bytes(&self) -> &Bytes {
         &self.0
     }
-    #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
@@ -30,15 +27,12 @@ impl Command {
 pub struct Outcome(Bytes);
 
 impl Outcome {
-    #[must_use]
     pub fn new(bytes: impl Into<Bytes>) -> Self {
         Self(bytes.into())
     }
-    #[must_use]
     pub const fn bytes(&self) -> &Bytes {
         &self.0
     }
-    #[must_use]
     pub fn into_bytes(self) -> Bytes {
         self.0
     }
@@ -111,7 +105,6 @@ pub type StoredMembership = openraft::alias::StoredMembershipOf<TypeConfig>;
 pub type SnapshotMeta = openraft::alias::SnapshotMetaOf<TypeConfig>;
 
 /// Builds a log ID from a term, node ID and index.
-#[must_use]
 pub fn log_id(term: u64, node: u64, index: u64) -> LogId {
     LogId { leader_id: LeaderId { term, node_id: node }, index }
 }

@@ -109,7 +109,6 @@ pub enum SnapshotError {
 
 impl SnapshotError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Io { source, .. } if disk::is_no_space(source) => Code::NoSpace,

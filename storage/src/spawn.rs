@@ -36,7 +36,6 @@ pub enum Driver {
 
 impl Driver {
     /// Returns the driver used in production.
-    #[must_use]
     pub fn threads() -> Self {
         Self::Thread(Arc::new(ThreadSpawn))
     }

@@ -130,31 +130,26 @@ impl Agent {
     }
 
     /// Returns the agent's directory.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
     /// Returns the path of the cluster key.
-    #[must_use]
     pub fn kek(&self) -> PathBuf {
         self.directory.join("kek.key")
     }
 
     /// Returns the agent's log.
-    #[must_use]
     pub fn log(&self) -> Log {
         Log::at(&self.directory.join("log.json"))
     }
 
     /// Returns the path of the config file.
-    #[must_use]
     pub fn config(&self) -> PathBuf {
         self.directory.join("agent.toml")
     }
 
     /// Builds the command that runs the agent.
-    #[must_use]
     pub fn run_command(&self) -> Command {
         let mut command = Command::new(self.cli.program());
         command
@@ -172,7 +167,6 @@ impl Agent {
 
     /// Creates a second installation for the same cluster, with the same keys and a config
     /// transformed by `change`. It is not started.
-    #[must_use]
     pub fn twin(&self, change: impl FnOnce(String) -> String) -> Self {
         let twin = self.copied();
         std::fs::remove_file(twin.directory.join("instance")).expect("an agent has one");
@@ -183,7 +177,6 @@ impl Agent {
 
     /// Creates an agent from a copy of this one's directory, as on a cloned machine. It is not
     /// started.
-    #[must_use]
     pub fn copied(&self) -> Self {
         let directory = self.directory.with_extension("twin");
         crate::points::copy_tree(&self.directory, &directory);
@@ -199,7 +192,6 @@ impl Agent {
     }
 
     /// Returns the process ID. Panics if the agent is not running.
-    #[must_use]
     pub fn process_id(&self) -> u32 {
         self.process.as_ref().expect("it runs").id()
     }
@@ -273,7 +265,6 @@ impl Agent {
 }
 
 /// Returns a string field of a JSON object. Panics if there is none.
-#[must_use]
 #[track_caller]
 pub fn text(value: &Value, key: &str) -> String {
     value[key].as_str().unwrap_or_else(|| panic!("no {key:?} in {value}")).to_owned()

@@ -4,7 +4,6 @@
 use std::path::{Path, PathBuf};
 
 /// Returns the path of this build's `strongroom` binary. Panics if it has not been built.
-#[must_use]
 pub fn strongroom() -> PathBuf {
     let test = std::env::current_exe().expect("a test knows its own path");
     // The current executable is `target/PROFILE/deps/it-HASH`, or one of this package's binaries in
@@ -23,7 +22,6 @@ pub fn strongroom() -> PathBuf {
 }
 
 /// Returns the workspace root.
-#[must_use]
 pub fn workspace() -> PathBuf {
     Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("tests/ is in the workspace").to_owned()
 }

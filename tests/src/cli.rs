@@ -43,31 +43,26 @@ pub fn forget_settings(command: &mut Command) {
 
 impl Cli {
     /// Creates a runner with no user directory.
-    #[must_use]
     pub const fn alone() -> Self {
         Self { operator: None, program: None }
     }
 
     /// Creates a runner for an existing user directory.
-    #[must_use]
     pub fn of(directory: &Path) -> Self {
         Self { operator: Some(directory.to_owned()), program: None }
     }
 
     /// Returns a runner for the same user that runs a different build of the product.
-    #[must_use]
     pub fn by(&self, program: &Path) -> Self {
         Self { program: Some(program.to_owned()), ..self.clone() }
     }
 
     /// Returns the path of the binary to run.
-    #[must_use]
     pub fn program(&self) -> PathBuf {
         self.program.clone().unwrap_or_else(strongroom)
     }
 
     /// Creates a user directory for the given coordinators, and returns a runner for it.
-    #[must_use]
     pub fn for_fleet(directory: &Path, addresses: &[String], tls: &TlsFiles) -> Self {
         std::fs::create_dir_all(directory).expect("a directory can be made");
         let list: Vec<String> = addresses.iter().map(|address| format!("\"{address}\"")).collect();
@@ -83,13 +78,11 @@ impl Cli {
     }
 
     /// Builds a command with JSON output.
-    #[must_use]
     pub fn command<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         self.command_as("json", arguments)
     }
 
     /// Builds a command with human-readable table output.
-    #[must_use]
     pub fn command_for_people<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         self.command_as("table", arguments)
     }
@@ -150,7 +143,6 @@ impl Done {
 
     /// Returns the code and message of the JSON error, with the remedy appended to the message.
     /// Panics if the command printed none.
-    #[must_use]
     #[track_caller]
     pub fn error(&self) -> (String, String) {
         let found = self.stderr.lines().rev().find_map(|line| {

@@ -28,7 +28,6 @@ pub struct Party {
 impl Party {
     /// Creates a principal from a certificate. Panics if the files are not a strongroom
     /// certificate.
-    #[must_use]
     pub fn with(files: &TlsFiles) -> Self {
         proto::tls::install_crypto_provider();
         let material = files.load().expect("a test's certificate can be read");
@@ -36,7 +35,6 @@ impl Party {
     }
 
     /// Creates a principal that trusts the fleet's CA and presents no client certificate.
-    #[must_use]
     pub fn without_certificate(ca: &std::path::Path, fleet: FleetId) -> Self {
         let ca = std::fs::read(ca).expect("the authority's file can be read");
         proto::tls::install_crypto_provider();
@@ -44,7 +42,6 @@ impl Party {
     }
 
     /// Creates a principal that has a certificate from one CA and trusts another.
-    #[must_use]
     pub fn trusting(files: &TlsFiles, ca: &std::path::Path, fleet: FleetId) -> Self {
         proto::tls::install_crypto_provider();
         let read = |path| std::fs::read(path).expect("a test's PEM file can be read");
@@ -55,7 +52,6 @@ impl Party {
     }
 
     /// Creates a principal from a TLS client configuration.
-    #[must_use]
     pub fn with_tls(tls: ClientTls) -> Self {
         Self::new(tls, None)
     }
@@ -66,19 +62,16 @@ impl Party {
     }
 
     /// Returns the PEM files. Panics if the principal has none.
-    #[must_use]
     pub fn files(&self) -> &TlsFiles {
         self.files.as_ref().expect("this party has a certificate")
     }
 
     /// Returns a channel to one coordinator.
-    #[must_use]
     pub fn channel(&self, address: &str) -> Channel {
         lazy_channel(Arc::new(TcpNet), address, self.tls.clone(), Deadlines::default())
     }
 
     /// Returns a new write ID.
-    #[must_use]
     pub fn write_id(&self) -> v1::WriteId {
         v1::WriteId {
             session_id: Bytes::copy_from_slice(self.session.as_bytes()),
@@ -87,26 +80,22 @@ impl Party {
     }
 
     /// Returns a client for one coordinator's `Fleet` service.
-    #[must_use]
     pub fn fleet(&self, address: &str) -> FleetServiceClient<Channel> {
         FleetServiceClient::new(self.channel(address))
     }
 
     /// Returns a client for one coordinator's `Catalog` service.
-    #[must_use]
     pub fn catalog(&self, address: &str) -> CatalogClient<Channel> {
         CatalogClient::new(self.channel(address))
     }
 
     /// Returns a client for one coordinator's `Backup` service.
-    #[must_use]
     pub fn backup(&self, address: &str) -> BackupClient<Channel> {
         BackupClient::new(self.channel(address))
     }
 
     /// Returns the production client for all of `addresses`, which retries. Panics if the principal
     /// has no certificate.
-    #[must_use]
     pub fn everywhere(&self, addresses: Vec<String>) -> Arc<FleetClient> {
         let tls = self.files().load().expect("a test's certificate can be read");
         FleetClient::new(Env::system(), addresses, &tls, RetryPolicy::default())

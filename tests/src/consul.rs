@@ -67,13 +67,11 @@ impl Consul {
     }
 
     /// Returns the HTTP address as `host:port`.
-    #[must_use]
     pub fn host(&self) -> String {
         self.ports[0].address()
     }
 
     /// Returns the HTTP address as a URL.
-    #[must_use]
     pub fn address(&self) -> String {
         format!("http://{}", self.host())
     }
@@ -86,7 +84,6 @@ impl Consul {
     }
 
     /// Builds a `consul` CLI command that uses the bootstrap token.
-    #[must_use]
     pub fn command(&self, arguments: &[&str]) -> std::process::Command {
         let mut command = std::process::Command::new(&self.program);
         command

@@ -180,13 +180,11 @@ impl Fleet {
     }
 
     /// Returns the IDs of the running nodes.
-    #[must_use]
     pub fn running(&self) -> Vec<u64> {
         self.nodes.iter().filter(|node| node.runs()).map(|node| node.id).collect()
     }
 
     /// Returns a CLI runner for an admin that connects to the running nodes.
-    #[must_use]
     pub fn admin_cli(&self) -> Cli {
         let addresses: Vec<String> =
             self.nodes.iter().filter(|node| node.runs()).map(Node::address).collect();
@@ -231,13 +229,11 @@ impl Fleet {
     }
 
     /// Returns the fleet's root directory.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.as_ref().expect("there until the fleet is dropped").path()
     }
 
     /// Creates and returns a subdirectory for a test's own files.
-    #[must_use]
     pub fn scratch(&self, name: &str) -> PathBuf {
         let path = self.directory().join("scratch").join(name);
         std::fs::create_dir_all(&path).expect("a directory can be made");
@@ -245,7 +241,6 @@ impl Fleet {
     }
 
     /// Returns a node. Panics if the ID is unknown.
-    #[must_use]
     pub fn node(&self, id: u64) -> &Node {
         self.nodes.iter().find(|node| node.id == id).expect("nodes are 1 to 3")
     }
@@ -256,19 +251,16 @@ impl Fleet {
     }
 
     /// Returns a node's `host:port`.
-    #[must_use]
     pub fn address(&self, id: u64) -> String {
         self.node(id).address()
     }
 
     /// Returns the `host:port` of every node.
-    #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         self.nodes.iter().map(Node::address).collect()
     }
 
     /// Returns the IDs of the other two initial nodes.
-    #[must_use]
     pub fn others(id: u64) -> [u64; 2] {
         let mut others = NODES.into_iter().filter(|other| *other != id);
         [others.next().expect("three nodes"), others.next().expect("three nodes")]
@@ -361,7 +353,6 @@ impl Fleet {
     }
 
     /// Creates a user with the given role.
-    #[must_use]
     pub fn operator(&self, role: Role) -> Party {
         let who = Who::Operator { name: "test".to_owned(), role };
         // Use new files, because earlier ones may still be in use.
@@ -375,13 +366,11 @@ impl Fleet {
     }
 
     /// Returns the public recovery key.
-    #[must_use]
     pub fn recovery_public(&self) -> RecoveryPublic {
         self.recovery.public()
     }
 
     /// Writes the recovery key files as `key init` does, and returns the path of the secret key.
-    #[must_use]
     pub fn recovery_files(&self) -> PathBuf {
         let directory = self.directory().join("recovery");
         std::fs::create_dir_all(&directory).expect("a directory can be made");
@@ -400,7 +389,6 @@ impl Fleet {
 
     /// Splits the recovery key into five shares with a threshold of three, and returns the files of
     /// the first three. A `recovery.pub` that lists all five is written next to them.
-    #[must_use]
     pub fn recovery_shares(&self) -> [PathBuf; 3] {
         let shares = self.recovery.split(3, 5, &SystemRandom).expect("three of five");
         let digests = ShareDigests::of(&shares);

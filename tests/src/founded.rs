@@ -34,14 +34,12 @@ pub struct Host {
 
 impl Host {
     /// Creates a host on loopback with its own port.
-    #[must_use]
     pub fn on_loopback(root: &Path, number: u64) -> Self {
         let port = Port::reserve();
         Self::new(root, number, port.address(), None, Some(port))
     }
 
     /// Creates a host in a network namespace with its own address.
-    #[must_use]
     pub fn in_namespace(root: &Path, number: u64, namespace: &str, address: &str) -> Self {
         Self::new(root, number, address.to_owned(), Some(namespace.to_owned()), None)
     }
@@ -59,31 +57,26 @@ impl Host {
     }
 
     /// Returns the coordinator's name.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }
 
     /// Returns the gRPC address as `host:port`.
-    #[must_use]
     pub fn address(&self) -> &str {
         &self.address
     }
 
     /// Returns the host's directory.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
 
     /// Reads a text file from the host's directory.
-    #[must_use]
     pub fn text(&self, name: &str) -> String {
         let path = self.directory.join(name);
         std::fs::read_to_string(&path).unwrap_or_else(|e| panic!("{}: {e}", path.display()))
     }
 
-    #[must_use]
     pub fn log(&self) -> Log {
         Log::at(&self.log_path())
     }
@@ -93,7 +86,6 @@ impl Host {
     }
 
     /// Builds a CLI command that runs on this host, with JSON output.
-    #[must_use]
     pub fn command<S: AsRef<OsStr>>(&self, arguments: &[S]) -> Command {
         let mut command = match &self.namespace {
             None => Command::new(strongroom()),
@@ -134,7 +126,6 @@ impl Host {
     }
 
     /// Returns whether the test has started the coordinator and not yet stopped it.
-    #[must_use]
     pub const fn runs(&self) -> bool {
         self.process.is_some()
     }
@@ -208,19 +199,16 @@ impl Founded {
     }
 
     /// Returns the fixture's root directory.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         self.directory.as_ref().expect("there until the fleet is dropped").path()
     }
 
     /// Returns the first user's directory.
-    #[must_use]
     pub fn operator(&self) -> PathBuf {
         self.hosts[0].directory().join("operator")
     }
 
     /// Returns the first user's TLS files.
-    #[must_use]
     pub fn admin(&self) -> TlsFiles {
         let at = |name: &str| self.operator().join(name);
         TlsFiles { ca: at("ca.pem"), certificate: at("operator.pem"), key: at("operator.key") }
@@ -278,7 +266,6 @@ impl Founded {
     }
 
     /// Issues a certificate for a principal, as a coordinator would.
-    #[must_use]
     pub fn certify(&self, name: &str, party: Who) -> TlsFiles {
         use proto::authority::{Intermediate, PrivateKey, Term};
         use proto_types::env::{Clock, SystemClock, SystemRandom};

@@ -5,7 +5,6 @@ use serde_json::Value;
 use crate::prometheus::list;
 
 /// Returns every dashboard with its file stem. Panics on invalid JSON.
-#[must_use]
 pub fn dashboards() -> Vec<(String, Value)> {
     let files = std::fs::read_dir(crate::binary::workspace().join("deploy/grafana"));
     let files = files.expect("a directory").map(|entry| entry.expect("an entry").path());
@@ -19,7 +18,6 @@ pub fn dashboards() -> Vec<(String, Value)> {
 }
 
 /// Returns a dashboard's panels, including those in collapsed rows.
-#[must_use]
 pub fn panels(dashboard: &Value) -> Vec<&Value> {
     let upper = list(&dashboard["panels"]).iter();
     upper.flat_map(|panel| [panel].into_iter().chain(list(&panel["panels"]))).collect()
@@ -37,7 +35,6 @@ pub struct Query {
 }
 
 /// Returns the queries of all dashboards. Panics if a variable's query does not use `label_values`.
-#[must_use]
 pub fn queries() -> Vec<Query> {
     let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
     let mut all = Vec::new();

@@ -55,7 +55,6 @@ pub struct Run {
 
 impl Run {
     /// Returns whether the run found no violation but had too few responses to be conclusive.
-    #[must_use]
     pub fn is_void(&self) -> bool {
         self.wrong.is_empty() && self.rate < RATE_MIN
     }
@@ -80,7 +79,6 @@ pub enum Reads {
 }
 
 /// Performs one run, which takes about five seconds. If it fails, its files are saved under `keep`.
-#[must_use]
 pub fn run(seed: u64, reads: Reads, keep: &Path) -> Run {
     let net = Arc::new(Net::make(CLIENTS).expect("network namespaces are permitted"));
     let (inside, keep) = (net.clone(), keep.to_owned());

@@ -247,7 +247,6 @@ impl Attack {
 }
 
 /// Returns the paths of all gRPC methods in the schema.
-#[must_use]
 pub fn paths() -> Vec<String> {
     let schema = <prost_types::FileDescriptorSet as prost::Message>::decode(v1::DESCRIPTOR_SET);
     let mut paths = Vec::new();

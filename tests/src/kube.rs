@@ -171,13 +171,11 @@ impl KubeServer {
     }
 
     /// Writes a kubeconfig for an account and returns its path.
-    #[must_use]
     pub fn kubeconfig(&self, account: &str) -> PathBuf {
         self.kubeconfig_with(account, &format!("token-{account}"))
     }
 
     /// Writes a kubeconfig for a bearer token and returns its path.
-    #[must_use]
     pub fn kubeconfig_with(&self, account: &str, token: &str) -> PathBuf {
         let path = self.path(&format!("{account}.kubeconfig"));
         let text = json!({
@@ -209,7 +207,6 @@ impl KubeServer {
     }
 
     /// Returns the directory that holds the server's files.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }

@@ -34,7 +34,6 @@ pub enum Fault {
 
 impl Fault {
     /// Returns the server's response to a list request whose continue token has expired.
-    #[must_use]
     pub fn expired_token() -> Self {
         let message = "The provided continue parameter is too old to display a consistent list \
                        result. You can start a new list without the continue parameter.";
@@ -113,13 +112,11 @@ impl KubeProxy {
     }
 
     /// Returns the kubeconfig path, which all proxies of one server share.
-    #[must_use]
     pub fn kubeconfig_path(&self) -> PathBuf {
         self.directory.join("proxy.kubeconfig")
     }
 
     /// Writes a kubeconfig that points to this proxy and returns its path.
-    #[must_use]
     pub fn kubeconfig(&self) -> PathBuf {
         let path = self.kubeconfig_path();
         let text = json!({
@@ -161,7 +158,6 @@ impl KubeProxy {
     }
 
     /// Returns the requests so far that contain all of `parts`, as `METHOD /path?query`.
-    #[must_use]
     pub fn seen(&self, parts: &[&str]) -> Vec<String> {
         let has_all = |line: &&String| parts.iter().all(|part| line.contains(part));
         lock(&self.state.seen).iter().filter(has_all).cloned().collect()

@@ -78,7 +78,6 @@ impl Liar {
     }
 
     /// Returns the proxy's `host:port`.
-    #[must_use]
     pub fn address(&self) -> String {
         self.port.address()
     }

@@ -45,7 +45,6 @@ pub struct Holds {
 
 impl Holds {
     /// Samples a process. Panics if it is not running.
-    #[must_use]
     pub fn of(process: u32) -> Self {
         let status = std::fs::read_to_string(format!("/proc/{process}/status")).expect("it runs");
         let line = status.lines().find_map(|line| line.strip_prefix("VmRSS:")).expect("VmRSS");
@@ -92,14 +91,12 @@ pub struct NodeHeld {
 
 impl NodeHeld {
     /// Returns the peak memory use, in bytes.
-    #[must_use]
     pub fn peak(&self) -> u64 {
         self.looks.iter().map(|look| look.memory).max().unwrap_or_default()
     }
 
     /// Returns the median memory use and file count over a part of the run, given in tenths. Panics
     /// if that part has no samples.
-    #[must_use]
     pub fn median(&self, tenths: std::ops::Range<usize>) -> Holds {
         let count = self.looks.len();
         let part = &self.looks[count * tenths.start / 10..count * tenths.end / 10];
@@ -117,7 +114,6 @@ impl NodeHeld {
 
 /// Runs a fleet with legitimate and hostile clients. Panics if the fleet cannot start or a node
 /// exits.
-#[must_use]
 pub fn run(options: Options) -> Report {
     let net = Arc::new(Net::make(HOSTILE).expect("network namespaces are permitted"));
     let hostile = net.runtime(HOSTILE);

@@ -11,22 +11,18 @@ pub struct Event(Value);
 
 impl Event {
     /// Returns the event's stable name, or an empty string if it has none.
-    #[must_use]
     pub fn name(&self) -> &str {
         self.0["event"].as_str().unwrap_or("")
     }
     /// Returns whether the event's name or message equals `name`.
-    #[must_use]
     pub fn is(&self, name: &str) -> bool {
         self.name() == name || self.field("message") == name
     }
     /// Returns `ERROR`, `WARN`, `INFO` or `DEBUG`.
-    #[must_use]
     pub fn level(&self) -> &str {
         self.0["level"].as_str().unwrap_or("")
     }
     /// Returns a field as text, or an empty string if it is missing.
-    #[must_use]
     pub fn field(&self, name: &str) -> String {
         match &self.0[name] {
             Value::String(text) => text.clone(),
@@ -35,7 +31,6 @@ impl Event {
         }
     }
     /// Returns the entire line as JSON.
-    #[must_use]
     pub fn line(&self) -> String {
         self.0.to_string()
     }
@@ -47,25 +42,21 @@ pub struct Log(PathBuf);
 
 impl Log {
     /// Creates a reader for the log at `path`, which need not exist yet.
-    #[must_use]
     pub fn at(path: &Path) -> Self {
         Self(path.to_owned())
     }
 
     /// Returns the log's contents.
-    #[must_use]
     pub fn text(&self) -> String {
         String::from_utf8_lossy(&std::fs::read(&self.0).unwrap_or_default()).into_owned()
     }
 
     /// Returns all events, skipping partially written lines.
-    #[must_use]
     pub fn events(&self) -> Vec<Event> {
         self.text().lines().filter_map(|line| serde_json::from_str(line).ok().map(Event)).collect()
     }
 
     /// Returns the events with this name.
-    #[must_use]
     pub fn named(&self, name: &str) -> Vec<Event> {
         self.events().into_iter().filter(|event| event.name() == name).collect()
     }
@@ -78,7 +69,6 @@ impl Log {
     }
 
     /// Returns the last lines, for use in failure messages.
-    #[must_use]
     pub fn tail(&self) -> String {
         let text = self.text();
         let lines: Vec<&str> = text.lines().collect();

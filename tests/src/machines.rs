@@ -44,7 +44,6 @@ pub struct Machines {
 
 impl Machines {
     /// Opens a page under `docs`, with its machines under `root`.
-    #[must_use]
     pub fn follow(page: &str, root: &Path) -> Self {
         let path = crate::binary::workspace().join("docs").join(page);
         let text = std::fs::read_to_string(&path).expect("the page can be read");
@@ -69,7 +68,6 @@ impl Machines {
     }
 
     /// Returns a machine's root directory. The name `home` selects the reader's home directory.
-    #[must_use]
     pub fn root_of(&self, machine: &str) -> PathBuf {
         self.root.join(machine)
     }
@@ -96,7 +94,6 @@ impl Machines {
     }
 
     /// Returns the next command block. Panics if there is none.
-    #[must_use]
     pub fn take(&mut self) -> Block {
         self.blocks.next().unwrap_or_else(|| panic!("{} has no commands left", self.page))
     }

@@ -34,7 +34,6 @@ fn ip(words: &str) -> bool {
 impl Net {
     /// Creates `hosts` hosts, numbered from 1. Returns `None` if that is not permitted or `ip` is
     /// missing.
-    #[must_use]
     pub fn make(hosts: u8) -> Option<Self> {
         static NUMBER: AtomicU32 = AtomicU32::new(0);
         let number = NUMBER.fetch_add(1, Ordering::Relaxed);
@@ -65,13 +64,11 @@ impl Net {
     }
 
     /// Returns the name of a host's namespace.
-    #[must_use]
     pub fn host(&self, number: u8) -> String {
         format!("{}-{number}", self.prefix)
     }
 
     /// Returns a host's IP address.
-    #[must_use]
     pub fn ip_of(number: u8) -> String {
         format!("10.77.0.{number}")
     }
@@ -97,7 +94,6 @@ impl Net {
 
     /// Returns a runtime whose tasks open their sockets on this host. This does not apply to the
     /// future passed to `block_on`, which is not a task.
-    #[must_use]
     pub fn runtime(&self, number: u8) -> Runtime {
         tokio::runtime::Builder::new_multi_thread()
             .worker_threads(2)

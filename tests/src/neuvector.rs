@@ -67,7 +67,6 @@ pub struct NeuVector {
 }
 
 /// Builds a Secret for NeuVector's namespace.
-#[must_use]
 pub fn secret<'e>(name: &str, entries: impl IntoIterator<Item = (String, &'e [u8])>) -> Value {
     let data: Map<_, _> = entries
         .into_iter()
@@ -77,7 +76,6 @@ pub fn secret<'e>(name: &str, entries: impl IntoIterator<Item = (String, &'e [u8
 }
 
 /// Builds an `NvClusterSecurityRule` custom resource.
-#[must_use]
 pub fn rule(name: &str, port: u16) -> Value {
     json!({"apiVersion": "neuvector.com/v1", "kind": "NvClusterSecurityRule", "metadata": {"name": name},
         "spec": {"ingress": [{"action": "allow", "ports": format!("tcp/{port}")}]}})
@@ -149,7 +147,6 @@ impl NeuVector {
     }
 
     /// Returns the number of cold starts, in which no controller was already running.
-    #[must_use]
     pub fn starts(&self) -> usize {
         self.node.starts.load(Ordering::SeqCst)
     }
@@ -212,13 +209,11 @@ impl NeuVector {
     }
 
     /// Returns the path of the admin's kubeconfig.
-    #[must_use]
     pub fn admin(&self) -> PathBuf {
         self.server.kubeconfig("admin")
     }
 
     /// Returns a directory for the test's files.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         self.server.directory()
     }

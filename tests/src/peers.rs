@@ -52,7 +52,6 @@ pub fn command(name: &'static str) -> Result<Command, String> {
 }
 
 /// Returns a command that runs any program until its standard input closes.
-#[must_use]
 pub fn tied(program: &Path) -> Command {
     let mut command = Command::new(workspace().join("tests/peers/run"));
     command.arg(program);

@@ -21,7 +21,6 @@ pub struct Pki {
 
 impl Pki {
     /// Creates a CA with its files in `directory`.
-    #[must_use]
     pub fn create(directory: &Path, fleet: FleetId) -> Self {
         std::fs::create_dir_all(directory).expect("a directory can be made");
         let key = KeyPair::generate().expect("a key can be made");
@@ -32,19 +31,16 @@ impl Pki {
     }
 
     /// Returns the path of the CA certificate.
-    #[must_use]
     pub fn ca(&self) -> PathBuf {
         self.directory.join("ca.pem")
     }
 
     /// Issues a certificate for a principal, in files named after `name`.
-    #[must_use]
     pub fn issue(&self, name: &str, party: proto::identity::Party) -> TlsFiles {
         self.issue_identity(name, &Identity { fleet: self.fleet, party })
     }
 
     /// Issues a certificate for any identity, including one from a different fleet.
-    #[must_use]
     pub fn issue_identity(&self, name: &str, identity: &Identity) -> TlsFiles {
         let files = TlsFiles {
             ca: self.ca(),

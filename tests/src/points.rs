@@ -34,14 +34,12 @@ impl Tally {
     }
 
     /// Returns the total number of killed runs.
-    #[must_use]
     pub fn runs(&self) -> u64 {
         self.killed.values().sum()
     }
 }
 
 /// Formats the tallies as a table for `docs/proof.md`.
-#[must_use]
 pub fn table(tallies: &[Tally]) -> String {
     let mut text =
         "| program | durable steps | killed before | lost |\n|---|---|---|---|\n".to_owned();
@@ -352,7 +350,6 @@ async fn has_all(fleet: &Fleet, id: u64, what: &str) {
 }
 
 /// Returns the files of a node's complete bundles.
-#[must_use]
 pub fn bundle_files(fleet: &Fleet, id: u64) -> Vec<PathBuf> {
     let mut files = fleet.node(id).bundle_files();
     files.retain(|file| steps::kind(file) == "bundle");
@@ -360,7 +357,6 @@ pub fn bundle_files(fleet: &Fleet, id: u64) -> Vec<PathBuf> {
 }
 
 /// Returns incompressible bytes generated from `seed`.
-#[must_use]
 pub fn noise(length: usize, seed: u64) -> Vec<u8> {
     let mut bytes = vec![0; length];
     fastrand::Rng::with_seed(seed).fill(&mut bytes);

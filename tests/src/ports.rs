@@ -20,7 +20,6 @@ pub struct Port {
 
 impl Port {
     /// Reserves a free port. Panics if there is none.
-    #[must_use]
     pub fn reserve() -> Self {
         let begin = SystemRandom.next_u64();
         (0..u64::from(COUNT))
@@ -38,13 +37,11 @@ impl Port {
         Some(Self { number, _lock: lock })
     }
 
-    #[must_use]
     pub const fn number(&self) -> u16 {
         self.number
     }
 
     /// Returns the address as `host:port`.
-    #[must_use]
     pub fn address(&self) -> String {
         format!("127.0.0.1:{}", self.number)
     }

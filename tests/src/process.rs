@@ -27,7 +27,6 @@ pub struct Process {
 impl Process {
     /// Starts a command with standard output and standard error appended to `log`. Its standard
     /// input stays open while the test runs.
-    #[must_use]
     pub fn start(name: &str, command: &mut Command, log: &Path) -> Self {
         let output = OpenOptions::new()
             .create(true)
@@ -45,13 +44,11 @@ impl Process {
     }
 
     /// Returns the process ID.
-    #[must_use]
     pub fn id(&self) -> u32 {
         self.child.id()
     }
 
     /// Returns the path of the log file.
-    #[must_use]
     pub fn log(&self) -> &Path {
         &self.log
     }

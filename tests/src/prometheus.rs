@@ -24,26 +24,22 @@ pub fn available() -> Result<(), String> {
 }
 
 /// Returns the directory of the shipped Prometheus files.
-#[must_use]
 pub fn directory() -> PathBuf {
     crate::binary::workspace().join("deploy/prometheus")
 }
 
 /// Parses one of the shipped YAML files.
-#[must_use]
 pub fn file(name: &str) -> Value {
     let text = std::fs::read_to_string(directory().join(name)).expect(name);
     serde_saphyr::from_str(&text).expect(name)
 }
 
 /// Returns all rules as shipped.
-#[must_use]
 pub fn rules() -> Vec<Value> {
     list(&file(RULES)["groups"]).iter().flat_map(|group| list(&group["rules"])).cloned().collect()
 }
 
 /// Returns the elements of a JSON array, or an empty slice if it is absent.
-#[must_use]
 pub fn list(value: &Value) -> &[Value] {
     value.as_array().map_or(&[], Vec::as_slice)
 }
@@ -86,7 +82,6 @@ pub struct Series {
 
 impl Series {
     /// Returns a label's value, or an empty string if it is absent, as in Prometheus.
-    #[must_use]
     pub fn label(&self, name: &str) -> &str {
         self.labels.get(name).map_or("", String::as_str)
     }
@@ -104,7 +99,6 @@ pub struct Prometheus {
 impl Prometheus {
     /// Starts Prometheus with the shipped config. `targets` returns the addresses for each job.
     /// `labels` are added to every target, as users would configure them.
-    #[must_use]
     pub fn start(directory: &Path, labels: &Value, targets: impl Fn(&str) -> Vec<String>) -> Self {
         std::fs::create_dir_all(directory).expect("a directory can be made");
         let mut config = file("prometheus.yml");

@@ -42,7 +42,6 @@ impl Proxy {
     }
 
     /// Returns the `host:port` to connect to.
-    #[must_use]
     pub fn address(&self) -> String {
         self.port.address()
     }
@@ -58,7 +57,6 @@ impl Proxy {
     }
 
     /// Returns the number of accepted connections.
-    #[must_use]
     pub fn accepted(&self) -> usize {
         self.state.accepted.load(Ordering::SeqCst)
     }

@@ -138,20 +138,17 @@ impl RawCluster {
     }
 
     /// Returns the sequence number of the last known backup, or 0 if there is none.
-    #[must_use]
     pub fn head_sequence(&self) -> u64 {
         self.head.as_ref().map_or(0, |head| head.sequence)
     }
 
     /// Returns the sequence number of the next backup. After a loss of coordinators, it can skip
     /// ahead of the last one.
-    #[must_use]
     pub fn next_sequence(&self) -> u64 {
         self.next.max(self.head_sequence() + 1)
     }
 
     /// Returns the identity for the next backup's bundles.
-    #[must_use]
     pub fn identity(&self) -> Identity {
         Identity {
             fleet: self.fleet,
@@ -164,7 +161,6 @@ impl RawCluster {
     }
 
     /// Returns the parent of the next backup.
-    #[must_use]
     pub fn parent(&self) -> Parent {
         let id = |bytes: &[u8]| BundleId::from_slice(bytes).expect("a bundle id");
         self.head.as_ref().map_or(Parent::NONE, |head| Parent {
@@ -174,13 +170,11 @@ impl RawCluster {
     }
 
     /// Encrypts the next backup with this cluster's keys.
-    #[must_use]
     pub fn seal(&self, contents: &[Content]) -> PointFiles {
         self.seal_under(&self.keyring, contents)
     }
 
     /// Encrypts the next backup with another keyring.
-    #[must_use]
     pub fn seal_under(&self, keyring: &Keyring, contents: &[Content]) -> PointFiles {
         PointFiles::seal(keyring, self.identity(), self.parent(), contents, &self.recovery)
     }
@@ -220,7 +214,6 @@ impl RawCluster {
     }
 
     /// Starts a bundle upload and leaves the stream open.
-    #[must_use]
     pub fn begin(&self, address: &str, begin: v1::UploadBundleBegin) -> Sending {
         let (pieces, receiver) = mpsc::channel(64);
         let first =
@@ -234,7 +227,6 @@ impl RawCluster {
     }
 
     /// Builds the first message of a bundle upload that starts at `offset`.
-    #[must_use]
     pub fn begin_of(lease: &Lease, sealed: &Sealed, offset: u64) -> v1::UploadBundleBegin {
         v1::UploadBundleBegin {
             lease_id: lease.id.clone(),
@@ -277,7 +269,6 @@ impl RawCluster {
     }
 
     /// Builds the commit content that replaces all of the parent's bundles with these files.
-    #[must_use]
     pub fn changed(&self, files: &PointFiles) -> v1::ChangedPoint {
         let dropped = self.head.as_ref().map_or_else(Vec::new, |head| {
             head.bundles.iter().map(|bundle| bundle.bundle_id.clone()).collect()
@@ -293,7 +284,6 @@ impl RawCluster {
     }
 
     /// Builds the request that commits this content as the next backup.
-    #[must_use]
     pub fn commit_request(
         &self,
         lease: &Lease,
@@ -322,7 +312,6 @@ impl RawCluster {
 
     /// Builds the request that commits a signed statement that nothing has changed since the head.
     /// Panics if there is no backup yet.
-    #[must_use]
     pub fn unchanged_request(&self, write_id: v1::WriteId) -> v1::CommitPointRequest {
         let head = self.head.as_ref().expect("there is a first point");
         let taken = SystemClock.now();
@@ -412,7 +401,6 @@ impl RawCluster {
     }
 
     /// Writes the cluster key in the agent's key file format, and returns the path.
-    #[must_use]
     pub fn kek_file(&self, directory: &std::path::Path) -> std::path::PathBuf {
         let path = directory.join(format!("{}.kek.key", self.name));
         std::fs::write(&path, self.kek.to_text().as_bytes()).expect("a file can be made");

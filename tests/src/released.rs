@@ -25,7 +25,6 @@ fn place() -> PathBuf {
 }
 
 /// Returns the path of the script that uses a newer binary to read all data stored by a release.
-#[must_use]
 pub fn check() -> PathBuf {
     place().join("check")
 }
@@ -34,7 +33,6 @@ pub fn check() -> PathBuf {
 /// skipped and returns the current build instead.
 ///
 /// Panics if unpacking fails or the environment forbids skipping.
-#[must_use]
 pub fn programs(test: &str, directory: &Path) -> Vec<PathBuf> {
     match all() {
         Ok(all) => all.iter().map(|released| released.unpack(directory)).collect(),
@@ -67,7 +65,6 @@ pub fn all() -> Result<Vec<Released>, String> {
 
 impl Released {
     /// Unpacks the release's binary into `directory`.
-    #[must_use]
     pub fn unpack(&self, directory: &Path) -> PathBuf {
         let path = directory.join(format!("strongroom-{}", self.commit));
         let packed = File::open(&self.packed).expect("it can be read");

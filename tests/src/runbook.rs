@@ -82,7 +82,6 @@ pub struct Block {
 impl Runbook {
     /// Opens a page in `docs/operations/`, with an admin's `operator.toml` for these coordinators.
     /// Panics if the page has no blocks or an unterminated one.
-    #[must_use]
     pub fn open(fleet: &Fleet, page: &str, addresses: &[String]) -> Self {
         let path = workspace().join("docs/operations").join(page);
         let text = std::fs::read_to_string(&path)
@@ -105,7 +104,6 @@ impl Runbook {
     }
 
     /// Opens a page that sets up its own hosts. Panics like [`Runbook::open`].
-    #[must_use]
     pub fn for_new_hosts(directory: &Path, page: &str) -> Self {
         let path = workspace().join("docs/operations").join(page);
         let text = std::fs::read_to_string(&path)
@@ -135,7 +133,6 @@ impl Runbook {
     }
 
     /// Returns a host's coordinator directory, at the path that the pages and the unit use.
-    #[must_use]
     pub fn coordinator_of(host: &Path) -> PathBuf {
         let config = on(host, &documented("CONFIG"));
         config.parent().expect("a file has a directory").to_owned()
@@ -151,7 +148,6 @@ impl Runbook {
     }
 
     /// Returns the path of the admin's `operator.toml`.
-    #[must_use]
     pub fn operator_file(&self) -> PathBuf {
         self.operator.join("operator.toml")
     }
@@ -227,7 +223,6 @@ impl Runbook {
 
     /// Splits off the next `blocks` blocks as a separate runbook, for steps that the page says to
     /// repeat. Panics if fewer remain.
-    #[must_use]
     pub fn split(&mut self, blocks: usize) -> Self {
         let blocks: VecDeque<Block> = (0..blocks).map(|_| self.next()).collect();
         Self {

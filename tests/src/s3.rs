@@ -73,13 +73,11 @@ enum Behind {
 
 impl S3 {
     /// Starts a server that stores its objects in `directory`.
-    #[must_use]
     pub fn start(directory: &Path) -> Self {
         Self::before(directory, std::env::var_os(OTHER).map(PathBuf::from))
     }
 
     /// Starts a server that is never MinIO, so that [`S3::rules`] apply.
-    #[must_use]
     pub fn with_rules(directory: &Path) -> Self {
         Self::before(directory, None)
     }
@@ -142,13 +140,11 @@ impl S3 {
     }
 
     /// Returns the URL of MinIO's web console. Panics if the backend is not MinIO.
-    #[must_use]
     pub fn minio_console(&self) -> String {
         format!("http://{}", self.other.as_ref().expect("a MinIO").console_address())
     }
 
     /// Returns the body of a config section, without its header. `key` is `url` or `to`.
-    #[must_use]
     pub fn config(&self, key: &str, prefix: &str) -> String {
         format!(
             "{key} = \"{}\"\nendpoint = \"http://{}\"\nregion = \"{REGION}\"\n\
@@ -160,26 +156,22 @@ impl S3 {
     }
 
     /// Returns the bucket settings for objects under `prefix`.
-    #[must_use]
     pub fn settings(&self, prefix: &str) -> BucketSettings {
         let key = if self.is_restricted.load(Ordering::Relaxed) { RESTRICTED } else { ACCESS };
         settings(&format!("http://{}", self.port.address()), prefix, key)
     }
 
     /// Returns the URL of a prefix.
-    #[must_use]
     pub fn url(&self, prefix: &str) -> String {
         url(prefix)
     }
 
     /// Returns the path of the credentials file.
-    #[must_use]
     pub fn credentials(&self) -> &Path {
         &self.credentials
     }
 
     /// Returns the secret key, which must never appear in any output.
-    #[must_use]
     pub const fn secret() -> &'static str {
         SECRET
     }
@@ -195,7 +187,6 @@ impl S3 {
     }
 
     /// Returns an object's contents.
-    #[must_use]
     pub fn read(&self, name: &str) -> Vec<u8> {
         self.objects.read(name)
     }
@@ -206,7 +197,6 @@ impl S3 {
     }
 
     /// Returns the sorted full names of all objects under `prefix`.
-    #[must_use]
     pub fn objects(&self, prefix: &str) -> Vec<String> {
         self.objects.names(prefix)
     }

@@ -55,12 +55,10 @@ pub struct Content {
 
 impl Content {
     /// Creates a regular file.
-    #[must_use]
     pub fn file(path: &str, bytes: &[u8]) -> Self {
         Self { path: path.to_owned(), bytes: bytes.to_vec(), is_secret: false }
     }
     /// Creates a file that holds a key.
-    #[must_use]
     pub fn secret(path: &str, bytes: &[u8]) -> Self {
         Self { is_secret: true, ..Self::file(path, bytes) }
     }
@@ -71,17 +69,14 @@ impl Sealed {
         Self { bundle, file }
     }
     /// Returns the bundle ID.
-    #[must_use]
     pub const fn id(&self) -> BundleId {
         self.bundle.id
     }
     /// Returns the bundle ID in its wire format.
-    #[must_use]
     pub fn id_bytes(&self) -> Bytes {
         Bytes::copy_from_slice(self.bundle.id.as_bytes())
     }
     /// Returns the name of the bundle's kind.
-    #[must_use]
     pub fn kind(&self) -> &'static str {
         self.bundle.header.header().kind.as_str()
     }
@@ -89,7 +84,6 @@ impl Sealed {
 
 impl PointFiles {
     /// Encrypts a full backup. Panics if the contents are invalid.
-    #[must_use]
     pub fn seal(
         keyring: &Keyring,
         identity: Identity,
@@ -175,7 +169,6 @@ impl PointFiles {
     }
 
     /// Returns all four bundles in upload order.
-    #[must_use]
     pub const fn all(&self) -> [&Sealed; 4] {
         [&self.config, &self.key, &self.wraps, &self.manifest]
     }

@@ -38,13 +38,11 @@ impl Shared {
     }
 
     /// Returns the name of the test's cluster, which is not registered yet.
-    #[must_use]
     pub fn cluster(&self) -> &str {
         &self.cluster
     }
 
     /// Creates and returns a subdirectory for the test's own files.
-    #[must_use]
     pub fn scratch(&self, name: &str) -> PathBuf {
         self.fleet.scratch(&format!("{}/{name}", self.cluster))
     }

@@ -95,7 +95,6 @@ pub struct Report {
 
 /// Runs one seed with `faults_ms` simulated milliseconds of faults. If `is_printed` is set, the log
 /// goes to standard output.
-#[must_use]
 pub fn run(seed: u64, faults_ms: u64, is_printed: bool) -> Report {
     proto::tls::install_crypto_provider();
     trace::speak_for("world");
@@ -205,7 +204,6 @@ fn run_until(world: &mut World, end: u64, is_so: impl Fn(&World) -> bool) -> boo
 
 impl Report {
     /// Returns the command that reproduces this run.
-    #[must_use]
     pub fn again(&self) -> String {
         let (seed, faults) = (self.seed, self.faults_ms / 1000);
         format!("cargo run --release -p tests --bin sim -- --seed {seed} --faults {faults} --trace")

@@ -12,7 +12,6 @@ use crate::netns::Net;
 use crate::tmpfs::Tmpfs;
 
 /// Returns the directory of real kube-prometheus manifests, which is kept next to the repository.
-#[must_use]
 pub fn kube_prometheus() -> Option<PathBuf> {
     let path = workspace().parent()?.join("shared/data/kube-prometheus");
     path.is_dir().then_some(path)
@@ -103,14 +102,12 @@ pub fn faketime() -> Result<PathBuf, String> {
 
 /// Returns environment variables that set a program's clock `hours` ahead. Panics if [`faketime`]
 /// is unavailable.
-#[must_use]
 pub fn clock_ahead(hours: u64) -> Vec<(&'static str, String)> {
     clock_off(&format!("+{hours}h"))
 }
 
 /// Returns environment variables that set a program's clock `hours` behind. Panics if [`faketime`]
 /// is unavailable.
-#[must_use]
 pub fn clock_behind(hours: u64) -> Vec<(&'static str, String)> {
     clock_off(&format!("-{hours}h"))
 }

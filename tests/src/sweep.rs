@@ -53,14 +53,12 @@ pub struct Subject {
 
 impl Subject {
     /// Creates a target with no fields, related files or earlier versions.
-    #[must_use]
     pub fn new(path: &Path, bytes: Vec<u8>) -> Self {
         let path = path.to_owned();
         Self { path, bytes, fields: vec![], other: None, older: vec![], free_name: None }
     }
 
     /// Returns all faults for this file. Only every `step`-th single-byte fault is included.
-    #[must_use]
     pub fn faults(&self, step: usize) -> Vec<(String, Vec<Change>)> {
         let put = |bytes: Vec<u8>| vec![(self.path.clone(), Some(bytes))];
         let mut faults = Vec::new();
@@ -146,7 +144,6 @@ pub struct Row {
 }
 
 impl Row {
-    #[must_use]
     pub fn of(kind: &str) -> Self {
         Self { kind: kind.to_owned(), ..Self::default() }
     }
@@ -192,14 +189,12 @@ impl Row {
 
     /// Returns whether faults were injected, all were detected or harmless, and there were no false
     /// alarms.
-    #[must_use]
     pub fn is_good(&self) -> bool {
         self.injected > 0 && self.unnoticed.is_empty() && self.false_alarms == 0
     }
 }
 
 /// Formats the rows as a table for `docs/proof.md`.
-#[must_use]
 pub fn table(rows: &[Row]) -> String {
     let mut text = "| kind of file | files | faults | refused | repaired | harmless | unnoticed | \
                     false alarms |\n|---|---|---|---|---|---|---|---|\n"
@@ -222,7 +217,6 @@ pub fn table(rows: &[Row]) -> String {
 }
 
 /// Returns all files under a directory with their contents, sorted by path.
-#[must_use]
 pub fn files_below(directory: &Path) -> Vec<(PathBuf, Vec<u8>)> {
     let mut files: Vec<_> = walkdir::WalkDir::new(directory)
         .into_iter()

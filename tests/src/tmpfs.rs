@@ -11,7 +11,6 @@ pub struct Tmpfs(PathBuf);
 impl Tmpfs {
     /// Creates `path` and mounts a tmpfs of `mebibytes` there. Returns `None` if mounting is not
     /// permitted.
-    #[must_use]
     pub fn mount(path: &Path, mebibytes: u32) -> Option<Self> {
         std::fs::create_dir_all(path).expect("a directory can be made");
         let done = Command::new("mount")
@@ -24,7 +23,6 @@ impl Tmpfs {
     }
 
     /// Returns the mount point.
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.0
     }

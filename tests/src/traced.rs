@@ -37,7 +37,6 @@ pub struct Step {
 
 impl Step {
     /// Returns the step's name, in the format used for a coordinator's durable steps.
-    #[must_use]
     pub fn name(&self) -> String {
         steps::name(self.action, &self.path, self.to.as_deref())
     }
@@ -69,7 +68,6 @@ pub struct Traced {
 impl Traced {
     /// Starts a command under strace. Its output goes to `log`, and the trace to a file next to it.
     /// Panics if strace is missing.
-    #[must_use]
     pub fn start(name: &str, command: &Command, log: &Path) -> Self {
         let trace = log.with_extension("strace");
         std::fs::write(&trace, b"").expect("a file can be made");

@@ -30,7 +30,6 @@ struct Entry {
 
 impl Tree {
     /// Reads the tree under `root`.
-    #[must_use]
     pub fn read(root: &Path) -> Self {
         let mut first_names: BTreeMap<(u64, u64), Vec<u8>> = BTreeMap::new();
         let mut entries = BTreeMap::new();
@@ -65,13 +64,11 @@ impl Tree {
     }
 
     /// Returns the number of entries, including the root.
-    #[must_use]
     pub fn len(&self) -> usize {
         self.0.len()
     }
 
     /// Returns whether the tree contains only the root.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.len() <= 1
     }
@@ -82,7 +79,6 @@ impl Tree {
     }
 
     /// Describes the differences, one per line. Returns an empty string if the trees are equal.
-    #[must_use]
     pub fn differences(&self, other: &Self) -> String {
         let mut text = String::new();
         let mut say = |path: &[u8], what: &str| {

@@ -180,7 +180,6 @@ impl Vault {
     }
 
     /// Returns the URL at which clients and peers reach a node.
-    #[must_use]
     pub fn address(&self, node: usize) -> String {
         match (self.plan.has_tls, &self.nodes[node].ports) {
             (true, [own, ..]) => format!("https://{}", own.address()),
@@ -189,13 +188,11 @@ impl Vault {
     }
 
     /// Returns the URLs of all nodes.
-    #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         (0..self.nodes.len()).map(|node| self.address(node)).collect()
     }
 
     /// Returns the path of a file in the cluster's directory.
-    #[must_use]
     pub fn path(&self, name: &str) -> PathBuf {
         self.directory.path().join(name)
     }

@@ -18,7 +18,6 @@ use tokio_util::task::AbortOnDropHandle;
 use crate::ports::Port;
 
 /// Returns a client that trusts only `ca`, follows no redirects and pools no connections.
-#[must_use]
 pub fn client(ca: Option<&str>) -> reqwest::Client {
     proto::tls::install_crypto_provider();
     let ca = ca.map(|pem| reqwest::Certificate::from_pem(pem.as_bytes()).expect("a CA"));
@@ -41,7 +40,6 @@ pub type Parts = mpsc::Sender<std::io::Result<Bytes>>;
 pub type Answer = http::Response<mpsc::Receiver<std::io::Result<Bytes>>>;
 
 /// Returns a streaming response and the sender for its body.
-#[must_use]
 pub fn flowing(status: u16) -> (Answer, Parts) {
     let (parts, body) = mpsc::channel(2);
     let mut answer = Answer::new(body);
@@ -50,7 +48,6 @@ pub fn flowing(status: u16) -> (Answer, Parts) {
 }
 
 /// Returns a response with a complete body.
-#[must_use]
 pub fn whole(status: u16, body: impl Into<Bytes>) -> Answer {
     let (answer, parts) = flowing(status);
     parts.try_send(Ok(body.into())).expect("there is room for one");

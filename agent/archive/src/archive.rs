@@ -56,7 +56,6 @@ pub struct Server {
 
 impl Meta {
     /// Returns the members of the Raft cluster.
-    #[must_use]
     pub fn servers(&self) -> &[Server] {
         self.configuration.servers.as_deref().unwrap_or_default()
     }

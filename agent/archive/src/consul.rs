@@ -47,14 +47,12 @@ impl Key {
     }
 
     /// Returns the fingerprint of the value and flags.
-    #[must_use]
     pub fn mark(&self) -> Mark {
         mark(&[&self.value, &self.flags.to_be_bytes()])
     }
 }
 
 /// Returns the display name of a record type, if it is known.
-#[must_use]
 pub const fn type_name(kind: u8) -> Option<&'static str> {
     Some(match kind {
         0 => "nodes, services and checks",

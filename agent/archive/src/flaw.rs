@@ -45,7 +45,6 @@ impl Flaw {
     }
 
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::Other(_) | Self::OtherProduct(_) => Code::InvalidArgument,
@@ -56,7 +55,6 @@ impl Flaw {
     }
 
     /// Returns the suggested fix.
-    #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::Other(_) => {

@@ -35,7 +35,6 @@ pub enum Product {
 
 impl Product {
     /// Returns the official product name.
-    #[must_use]
     pub const fn name(self) -> &'static str {
         match self {
             Self::Vault => "Vault",
@@ -115,7 +114,6 @@ impl Snapshot {
     }
 
     /// Returns the raw snapshot file.
-    #[must_use]
     pub fn bytes(&self) -> &dyn Bytes {
         &*self.bytes
     }

@@ -98,7 +98,6 @@ impl<W: Write> Sealer<W> {
 
 impl Key {
     /// Returns a reader that decrypts the spool in `from`.
-    #[must_use]
     pub fn opener(&self, from: Box<dyn Read + Send>) -> Box<dyn Read + Send> {
         let frame = Zeroizing::new(Vec::with_capacity(FRAME));
         Box::new(Opener { from, frames: self.frames.clone(), left: self.bytes, frame, given: 0 })

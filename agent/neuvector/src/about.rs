@@ -11,7 +11,6 @@ use crate::{Export, endpoint, order};
 
 /// Returns all keys in export order, except that rules are in evaluation order, each with its
 /// 1-based position. A rule without a position is inactive.
-#[must_use]
 pub fn in_order(export: &Export) -> Vec<(&str, Option<usize>)> {
     let mut places = HashMap::new();
     for list in export.pairs.keys().filter(|key| order::is_list(key)) {
@@ -29,7 +28,6 @@ pub fn in_order(export: &Export) -> Vec<(&str, Option<usize>)> {
 }
 
 /// Returns a one-line summary of a key. `place` is the position from [`in_order`].
-#[must_use]
 pub fn about(export: &Export, key: &str, place: Option<usize>) -> String {
     let value = export.value(key);
     let text = |name: &str| value[name].as_str().unwrap_or_default();

@@ -26,7 +26,6 @@ pub enum Standing {
 
 impl ApiKey {
     /// Parses `NAME:SECRET`. Returns `None` for any other format.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let parts: Vec<&str> = text.split(':').collect();
         let is_one = matches!(parts[..], [name, secret] if !name.is_empty() && !secret.is_empty());
@@ -34,13 +33,11 @@ impl ApiKey {
     }
 
     /// Returns the full key, including the secret.
-    #[must_use]
     pub fn text(&self) -> &str {
         &self.0
     }
 
     /// Returns the configuration key under which an export stores this API key.
-    #[must_use]
     pub fn key(&self) -> String {
         format!("apikey/{}", self.parts().0)
     }
@@ -50,7 +47,6 @@ impl ApiKey {
     }
 
     /// Returns the key's status at `now`, in Unix seconds. Takes about 100 ms.
-    #[must_use]
     pub fn standing(&self, export: &Export, now: u64) -> Standing {
         let stored = export.value(&self.key());
         let end = stored["expiration_timestamp"].as_u64();
@@ -69,7 +65,6 @@ impl ApiKey {
 }
 
 /// Returns whether `password` is the password of `user` in the export.
-#[must_use]
 pub fn has_password(export: &Export, user: &str, password: &str) -> bool {
     is_hash_of(password, export.value(&format!("user/{user}"))["password_hash"].as_str())
 }

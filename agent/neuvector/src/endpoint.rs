@@ -38,7 +38,6 @@ pub struct Endpoint {
 
 impl Endpoint {
     /// Returns whether the values are rules and groups, which contain no secrets.
-    #[must_use]
     pub fn is_open(&self) -> bool {
         self.section == POLICY && self.name != "federation"
     }
@@ -88,7 +87,6 @@ pub(crate) const OF_GROUP: [&str; 7] =
     ["group", "process_profile", "file_monitor", "file_rule", "dlp_group", "waf_group", "script"];
 
 /// Splits a key into its endpoint and the remainder.
-#[must_use]
 pub fn split(key: &str) -> (&str, &str) {
     key.split_once('/').unwrap_or((key, ""))
 }
@@ -99,14 +97,12 @@ pub(crate) fn place(key: &str) -> usize {
 }
 
 /// Returns the key's endpoint, or `None` if it exists only in other NeuVector versions.
-#[must_use]
 pub fn of_key(key: &str) -> Option<&'static Endpoint> {
     ALL.get(place(key))
 }
 
 /// Returns the item path of a key in a backup: the prefixed key, escaped where it would not be a
 /// valid file name.
-#[must_use]
 pub fn path_of(key: &str) -> String {
     let Some((endpoint, rest)) = key.split_once('/') else { return format!("{PREFIX}{key}") };
     let name = |part: &str| match part {
@@ -121,7 +117,6 @@ pub fn path_of(key: &str) -> String {
 }
 
 /// Returns the key for an item path, or `None` if the item is not a configuration key.
-#[must_use]
 pub fn key_of(path: &str) -> Option<String> {
     let path = path.strip_prefix(PREFIX)?;
     let Some((endpoint, rest)) = path.split_once('/') else { return Some(path.to_owned()) };
@@ -135,7 +130,6 @@ pub fn key_of(path: &str) -> Option<String> {
 /// Resolves a user-supplied name to keys or key folders. Accepts a key with or without its prefix,
 /// and the short names `rules/ID`, `admission/ID` and `response/ID`. Returns an empty list for an
 /// unknown prefix.
-#[must_use]
 pub fn meant(name: &str) -> Vec<String> {
     let name = name.trim_start_matches('/');
     let (first, rest) = split(name);

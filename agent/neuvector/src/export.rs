@@ -54,25 +54,21 @@ fn or_none<'de, D: serde::Deserializer<'de>>(from: D) -> Result<Vec<String>, D::
 
 impl Header {
     /// Returns the release version, or `None` for a development build.
-    #[must_use]
     pub fn release(&self) -> Option<Version> {
         Version::parse(&self.version)
     }
 
     /// Returns whether the controller encrypts with the store Secret.
-    #[must_use]
     pub fn has_own_key(&self) -> bool {
         self.release().map_or(self.dek_encrypted.is_some(), |of| of >= Version::OWN_KEY)
     }
 
     /// Returns whether the export contains all of `section`.
-    #[must_use]
     pub fn has(&self, section: &str) -> bool {
         self.sections.iter().any(|own| own == section || own == "all")
     }
 
     /// Returns whether the export contains every section in full.
-    #[must_use]
     pub fn has_all(&self) -> bool {
         SECTIONS.iter().all(|section| self.has(section))
     }
@@ -173,7 +169,6 @@ impl Export {
     }
 
     /// Returns a key's value, or null if it has none.
-    #[must_use]
     pub fn value(&self, key: &str) -> Value {
         self.pairs.get(key).map(|text| parsed(text)).unwrap_or_default()
     }
@@ -185,14 +180,12 @@ impl Export {
     }
 
     /// Returns whether the export has any key in the endpoint.
-    #[must_use]
     pub fn has_endpoint(&self, name: &str) -> bool {
         self.pairs.contains_key(name) || self.below(&format!("{name}/")).next().is_some()
     }
 
     /// Returns the endpoints that must have been omitted or are incomplete. A controller that fails
     /// to acquire an endpoint's lock skips it and still reports success.
-    #[must_use]
     pub fn lacking(&self) -> Vec<&'static str> {
         let is_old = self.header.release().is_some_and(|release| release < Version::FIVE);
         let lacks = |of: &&endpoint::Endpoint| match of.name {
@@ -206,7 +199,6 @@ impl Export {
 
     /// Returns the optional endpoints that have no keys. An export does not show whether they are
     /// empty or were skipped.
-    #[must_use]
     pub fn empty(&self) -> Vec<&'static str> {
         let may_be = endpoint::ALL.iter().filter(|of| !of.is_always && self.header.has(of.section));
         may_be.map(|of| of.name).filter(|name| !self.has_endpoint(name)).collect()
@@ -248,7 +240,6 @@ impl Export {
     }
 
     /// Returns whether any policy comes from a custom resource.
-    #[must_use]
     pub fn has_resources(&self) -> bool {
         self.pairs.values().any(|value| maker(&parsed(value)) == BY_RESOURCE)
     }
@@ -260,7 +251,6 @@ impl Export {
     }
 
     /// Serializes the export in NeuVector's import format.
-    #[must_use]
     pub fn gzip(&self) -> Vec<u8> {
         let header = serde_json::to_string(&self.header).unwrap_or_default();
         let mut packed = GzEncoder::new(Vec::new(), Compression::default());
@@ -271,7 +261,6 @@ impl Export {
 
     /// Returns the names and contents of the volume files from which controllers restore at
     /// startup. [`VERSION_FILE`] is last.
-    #[must_use]
     pub fn volume(&self) -> Vec<(String, String)> {
         let file = |of: &endpoint::Endpoint| {
             (format!("{}.backup", of.name), self.lines(|key| endpoint::split(key).0 == of.name))

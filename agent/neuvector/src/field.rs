@@ -122,7 +122,6 @@ pub struct Field {
 
 impl Field {
     /// Returns the encrypted fields of one value.
-    #[must_use]
     pub fn within(key: &str, value: &str) -> Vec<Self> {
         let (names, mut found) = (sealed_in(endpoint::split(key).0), Vec::new());
         if names.is_empty() && !value.contains("\"a-") {
@@ -158,7 +157,6 @@ impl Field {
     }
 
     /// Returns all encrypted fields of an export.
-    #[must_use]
     pub fn all(export: &Export) -> Vec<Self> {
         export.pairs.iter().flat_map(|(key, value)| Self::within(key, value)).collect()
     }
@@ -206,7 +204,6 @@ impl Opener {
     }
 
     /// Returns whether there are no keys.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.seeds.is_empty()
     }

@@ -20,7 +20,6 @@ pub enum Flaw {
 
 impl Flaw {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::Other(_) => Code::InvalidArgument,
@@ -31,7 +30,6 @@ impl Flaw {
     }
 
     /// Returns the suggested fix.
-    #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::Other(_) | Self::TooLarge => {

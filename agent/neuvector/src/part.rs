@@ -98,7 +98,6 @@ impl Part {
     }
 
     /// Builds an export that writes only the `written` keys into `live`.
-    #[must_use]
     pub fn reduced(&self, written: &[&Piece], live: &Export) -> Export {
         let pair = |piece: &&Piece| self.wanted.pairs.get_key_value(&piece.target);
         let pairs = written.iter().filter_map(pair);
@@ -126,7 +125,6 @@ impl Part {
     }
 
     /// Returns the list position and the predecessor's ID of each active rule in `written`.
-    #[must_use]
     pub fn places(
         &self,
         written: &[&Piece],
@@ -149,7 +147,6 @@ impl Part {
 
     /// Returns the keys of `found` that are in the same order list as `piece` and are not in
     /// `before`.
-    #[must_use]
     pub fn new_beside<'e>(piece: &Piece, before: &Export, found: &'e Export) -> Vec<&'e String> {
         let list = |key: &str| order::list_of(key).map(|(list, _)| list);
         let new = found.pairs.keys().filter(|key| !before.pairs.contains_key(*key));

@@ -110,7 +110,6 @@ pub fn way(object: &Object<'_>) -> Result<Way, &'static str> {
 
 /// Returns the sort key for sending calls: groups first, then their profiles, then rules, then
 /// everything else.
-#[must_use]
 pub fn turn(key: &str) -> u8 {
     match Kind::of(key) {
         Some(Kind::Group(_)) => 0,

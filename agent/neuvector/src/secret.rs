@@ -77,7 +77,6 @@ impl StoreSecret {
     }
 
     /// Returns whether the Secret has no keys.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.keys.is_empty()
     }
@@ -88,14 +87,12 @@ impl StoreSecret {
     }
 
     /// Returns whether the current key is so short that controllers exit at startup.
-    #[must_use]
     pub fn is_too_short(&self) -> bool {
         self.keys.last_key_value().is_some_and(|(_, key)| key.len() < KEY_BYTES)
     }
 
     /// Returns a fingerprint of each key. Numbers do not identify keys, because every installation
     /// starts at 1.
-    #[must_use]
     pub fn marks(&self) -> BTreeMap<u32, String> {
         let mark = |key: &[u8]| {
             let digest = Sha256::new().chain_update("strongroom mark\0").chain_update(key);
@@ -117,7 +114,6 @@ impl StoreSecret {
 
     /// Renders the Secret as a manifest for `kubectl apply`. The NeuVector marker is omitted,
     /// because this file is the backup that the alert asks for.
-    #[must_use]
     pub fn object(&self, namespace: &str) -> Zeroizing<Vec<u8>> {
         let data: BTreeMap<String, String> = self
             .keys()

@@ -51,7 +51,6 @@ impl Verdict {
 
     /// Returns, for each store Secret key number, how many fields use the key and how many of them
     /// it decrypts.
-    #[must_use]
     pub fn by_key(&self) -> BTreeMap<u32, (usize, usize)> {
         let mut counts = BTreeMap::<u32, (usize, usize)>::new();
         for (field, shut) in &self.fields {
@@ -65,14 +64,12 @@ impl Verdict {
     }
 
     /// Returns the number of fields encrypted with the vendor's hard-coded key.
-    #[must_use]
     pub fn under_fixed_key(&self) -> usize {
         self.fields.iter().filter(|(field, _)| field.seal == Seal::Fixed).count()
     }
 
     /// Returns whether any field is unusable. This includes a field that fails with a key that
     /// decrypts other fields.
-    #[must_use]
     pub fn is_damaged(&self) -> bool {
         let by_key = self.by_key();
         self.shut().any(|(_, shut)| match shut {
@@ -83,13 +80,11 @@ impl Verdict {
     }
 
     /// Returns whether a store Secret key is unavailable or decrypts none of its fields.
-    #[must_use]
     pub fn lacks_a_key(&self) -> bool {
         self.by_key().values().any(|(_, open)| *open == 0)
     }
 
     /// Returns the overall result.
-    #[must_use]
     pub fn state(&self) -> State {
         match self.lacking[..] {
             _ if self.is_damaged() => State::Damaged,

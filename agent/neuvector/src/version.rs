@@ -16,7 +16,6 @@ impl Version {
     pub(crate) const FIVE: Self = Self([5, 0, 0]);
 
     /// Parses `v5.4.7`, `5.4.7` or `5.4.7-s1`.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let numbers = text.strip_prefix('v').unwrap_or(text).split(['-', '+']).next()?;
         let numbers: Option<Vec<u32>> = numbers.split('.').map(|part| part.parse().ok()).collect();
@@ -24,7 +23,6 @@ impl Version {
     }
 
     /// Parses the version from a container image tag.
-    #[must_use]
     pub fn of_image(image: &str) -> Option<Self> {
         Self::parse(image.split('@').next()?.rsplit_once(':')?.1)
     }

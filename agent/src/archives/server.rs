@@ -97,7 +97,6 @@ pub enum ServerError {
 
 impl ServerError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Config(_) => Code::InvalidConfig,

@@ -49,14 +49,12 @@ pub(crate) fn attribute<'i>(item: &'i Item, name: &str) -> Option<&'i [u8]> {
 }
 
 /// Returns a record's summary, such as its versions, or `None` for other items.
-#[must_use]
 pub fn about(item: &Item) -> Option<String> {
     let about = attribute(item, ABOUT).filter(|_| item.kind == ItemKind::Record)?;
     Some(String::from_utf8_lossy(about).into_owned())
 }
 
 /// Returns whether an item is a secret, mount or key of `product`.
-#[must_use]
 pub fn is_record_of(item: &Item, product: Product) -> bool {
     item.kind == ItemKind::Record && attribute(item, OF) == Some(product.name().as_bytes())
 }

@@ -260,7 +260,6 @@ impl Engine {
         &self.points
     }
 
-    #[must_use]
     pub fn status(&self) -> EngineStatus {
         let (lacks_a_source, is_unconfirmed) = (self.lacks_a_source(), self.is_unconfirmed());
         EngineStatus { lacks_a_source, is_unconfirmed, ..self.status.clone() }

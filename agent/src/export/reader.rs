@@ -370,7 +370,6 @@ impl ExportPointStore {
     }
 
     /// Returns whether the file is a backup or a safety file.
-    #[must_use]
     pub fn kind(&self) -> ExportKind {
         self.contents.description.kind
     }

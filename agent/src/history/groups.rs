@@ -45,7 +45,6 @@ impl<'e> Event<'e> {
 
 /// Groups events, newest first. Each group has the identical bursts of different clusters, newest
 /// first.
-#[must_use]
 pub fn groups(mut events: Vec<Event<'_>>) -> Vec<Vec<Burst<'_>>> {
     events.sort_by(|one, other| {
         let order = (other.at, other.points[1]).cmp(&(one.at, one.points[1]));

@@ -34,7 +34,6 @@ impl Items {
     }
 
     /// Returns the item with this key.
-    #[must_use]
     pub fn get(&self, key: &ItemKey) -> Option<&Item> {
         let of_base = || find(&self.base, key).filter(|_| self.removed.binary_search(key).is_err());
         find(&self.own, key).or_else(of_base)
@@ -46,12 +45,10 @@ impl Items {
         together(self.base.iter().filter(stays), self.own.iter()).filter_map(|(of, own)| own.or(of))
     }
 
-    #[must_use]
     pub fn len(&self) -> usize {
         self.iter().count()
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.iter().next().is_none()
     }

@@ -92,7 +92,6 @@ impl Told {
 
     /// Returns whether a user may have made the change, because more than timestamps, counters or
     /// snapshot bytes differ.
-    #[must_use]
     pub fn is_act(&self) -> bool {
         self.has_other_attributes || matches!(self.likeness, Likeness::Differs | Likeness::Unknown)
     }

@@ -10,7 +10,6 @@ const FALL_MILLIS: u64 = 60_000;
 
 /// Returns the newest backup that has any of the items, given backups newest first. Prefers a
 /// slightly older one that has more, because a backup follows each deletion within seconds.
-#[must_use]
 pub fn last_before_loss(seen: &[Seen]) -> Option<Sequence> {
     let points =
         seen.iter().map(|of| (of.info.sequence, of.info.taken_ms.as_millis(), of.items.len()));

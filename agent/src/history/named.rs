@@ -28,7 +28,6 @@ pub struct Named {
 impl Named {
     /// Creates a matcher, optionally limited to one source. With `namespaces`, only objects in them
     /// match.
-    #[must_use]
     pub fn new(text: &str, source: Option<&str>, namespaces: &[String]) -> Self {
         let text = text.trim_start_matches("./");
         Self {
@@ -47,7 +46,6 @@ impl Named {
     }
 
     /// Returns whether the item matches.
-    #[must_use]
     pub fn is(&self, item: &Item) -> bool {
         let path = &item.key.path;
         if self.source.as_ref().is_some_and(|source| *source != item.key.source) {
@@ -68,7 +66,6 @@ impl Named {
 /// Suggests the file that a user most likely meant by a name that matches nothing. Tries symbolic
 /// links, a path that includes the source's directory, a different letter case and a different
 /// Unicode normalization.
-#[must_use]
 pub fn nearest<'m>(text: &str, items: &'m [Item]) -> Option<&'m Item> {
     let text = text.trim_end_matches('/');
     let is_end = |item: &&Item| {

@@ -63,7 +63,6 @@ impl Pair {
     }
 
     /// Returns the item in the older and in the newer backup.
-    #[must_use]
     pub fn sides(&self) -> [Option<&Item>; 2] {
         match self.change {
             Change::Deleted => [Some(&self.item), None],

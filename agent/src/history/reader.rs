@@ -53,7 +53,6 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     /// Creates a reader for this backup only.
-    #[must_use]
     pub fn of(through: &'a OpenedPoint) -> Self {
         let (keyring, secrets) = (through.keyring().clone(), through.secrets().clone());
         let keys = Keys { keyring, secrets, signer: *through.signer() };
@@ -62,14 +61,12 @@ impl<'a> Reader<'a> {
 
     /// Creates a reader for all of the cluster's backups that this backup's keys or one of
     /// `openers` can decrypt.
-    #[must_use]
     pub fn with(through: &'a OpenedPoint, openers: Vec<&'a Opener>, heads: &'a KnownHeads) -> Self {
         Self { others: Some((openers, heads)), ..Self::of(through) }
     }
 
     /// Returns whether any backup read so far is signed with a key that a user has replaced in the
     /// local pin store.
-    #[must_use]
     pub fn has_met_replaced_signer(&self) -> bool {
         let cluster = self.through.info().cluster;
         let known = self.others.as_ref().and_then(|(_, heads)| heads.cluster(cluster));

@@ -27,7 +27,6 @@ impl Point {
     }
 
     /// Returns the status of a source.
-    #[must_use]
     pub fn proof(&self, source: &str) -> Option<&ProofState> {
         self.proofs.iter().find(|proof| proof.source == source).map(|proof| &proof.state)
     }
@@ -73,7 +72,6 @@ pub struct Timeline {
 
 impl Timeline {
     /// Creates an empty timeline.
-    #[must_use]
     pub fn new(wanted: Wanted) -> Self {
         Self { points: Vec::new(), steps: Vec::new(), oldest: Items::default(), wanted }
     }
@@ -97,7 +95,6 @@ impl Timeline {
 
     /// Returns whether a missing backup may have been the first with this backup's content. That is
     /// the case if preceding backups are pruned or unread, unless they were all unchanged.
-    #[must_use]
     pub fn follows_gap(&self, place: usize) -> bool {
         let point = &self.points[place];
         let number = point.info.sequence.get();
@@ -113,14 +110,12 @@ impl Timeline {
 
     /// Returns when a backup's changes were first saved: a lower bound if there is a gap, and an
     /// upper bound.
-    #[must_use]
     pub fn time_of(&self, place: usize) -> (Option<LogTime>, LogTime) {
         let older = self.points.get(place + 1).filter(|_| self.follows_gap(place));
         (older.map(|older| older.info.committed_ms), self.points[place].info.committed_ms)
     }
 
     /// Returns whether a backup's changes may have happened between `since` and `until`.
-    #[must_use]
     pub fn is_within(&self, place: usize, since: LogTime, until: Option<LogTime>) -> bool {
         let (after, at) = self.time_of(place);
         let is_early = |until| at <= until || after.is_some_and(|after| after < until);
@@ -135,7 +130,6 @@ impl Timeline {
     }
 
     /// Returns the runs of every item in any backup, newest first.
-    #[must_use]
     pub fn stretches(&self) -> BTreeMap<&ItemKey, Vec<Stretch<'_>>> {
         let of_steps = self.steps.iter().enumerate().flat_map(|(number, step)| {
             let pairs = step.pairs.iter().enumerate();
@@ -153,7 +147,6 @@ impl Timeline {
     }
 
     /// Returns an index for choosing the backup from which to restore each run.
-    #[must_use]
     pub fn ways_back(&self) -> WaysBack<'_> {
         let mut places: HashMap<&str, [Vec<usize>; 2]> = HashMap::new();
         for (place, point) in self.points.iter().enumerate() {
@@ -190,7 +183,6 @@ pub struct WaysBack<'t> {
 
 impl<'t> WaysBack<'t> {
     /// Returns the best backup for one run.
-    #[must_use]
     pub fn of(&self, stretch: &Stretch<'_>) -> WayBack<'t> {
         let source = stretch.item.key.source.as_str();
         let newest = |places: &Vec<usize>| {

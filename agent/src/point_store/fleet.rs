@@ -90,7 +90,6 @@ impl FleetPointStore {
 
     /// Returns the cluster's signing key according to the coordinators. It is unverified until it
     /// is compared with a pin.
-    #[must_use]
     pub const fn claimed_signing_key(&self) -> &SigningPublicKey {
         &self.signing_key
     }

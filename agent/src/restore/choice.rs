@@ -41,26 +41,22 @@ pub trait Filter: Debug + Send + Sync {
 
 impl Choice {
     /// Returns whether whole sources are selected, with no patterns and no filter.
-    #[must_use]
     pub fn is_whole(&self) -> bool {
         self.include.is_empty() && self.exclude.is_empty() && self.filter.is_none()
     }
 
     /// Returns whether the item belongs to a selected source.
-    #[must_use]
     pub fn is_of_source(&self, item: &Item) -> bool {
         self.sources.as_ref().is_none_or(|sources| sources.contains(&item.key.source))
     }
 
     /// Returns whether the item passes the source and name filters. Patterns and content are
     /// ignored.
-    #[must_use]
     pub fn names(&self, item: &Item) -> bool {
         self.is_of_source(item) && self.filter.as_ref().is_none_or(|filter| filter.names(item))
     }
 
     /// Returns whether the filter needs the content of items.
-    #[must_use]
     pub fn opens(&self) -> bool {
         self.filter.as_ref().is_some_and(|filter| filter.opens())
     }

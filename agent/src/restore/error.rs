@@ -107,7 +107,6 @@ fn so_far(kept: &[Kept], equal: &[String]) -> String {
 
 impl RestoreError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Point(error) => error.code(),
@@ -124,7 +123,6 @@ impl RestoreError {
     }
 
     /// Returns a suggested fix, if the message does not include one.
-    #[must_use]
     pub fn remedy(&self) -> Option<&'static str> {
         match self {
             Self::UnknownPolicy { .. } => {
@@ -140,7 +138,6 @@ impl RestoreError {
     }
 
     /// Returns the safety files that were written before the failure.
-    #[must_use]
     pub fn safety_files(&self) -> Vec<PathBuf> {
         let Self::Unfinished { kept, .. } = self else { return Vec::new() };
         let file = |kept: &Kept| match kept {

@@ -18,7 +18,6 @@ pub enum Policy {
 
 impl Policy {
     /// Returns the value of `--on-conflict` for this policy.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Skip => "skip",
@@ -52,7 +51,6 @@ pub enum Action {
 
 impl Action {
     /// Returns whether the action creates or overwrites the item.
-    #[must_use]
     pub const fn writes(self) -> bool {
         matches!(self, Self::Create | Self::Overwrite)
     }
@@ -137,13 +135,11 @@ impl Totals {
     }
 
     /// Returns whether applying the plan would change nothing.
-    #[must_use]
     pub const fn changes_nothing(&self) -> bool {
         self.create == 0 && self.overwrite == 0 && self.adjust == 0
     }
 
     /// Returns whether every item already matches the backup.
-    #[must_use]
     pub const fn is_same(&self) -> bool {
         self.changes_nothing() && self.skip == 0 && self.conflict == 0 && self.refused == 0
     }

@@ -28,7 +28,6 @@ pub enum Outcome {
 
 impl Outcome {
     /// Returns whether the item should match the backup but is not confirmed to.
-    #[must_use]
     pub const fn is_bad(self) -> bool {
         matches!(self, Self::Failed | Self::NotEqual | Self::NotCompared)
     }
@@ -79,13 +78,11 @@ pub struct Report {
 
 impl Report {
     /// Returns the number of items with this outcome.
-    #[must_use]
     pub fn count(&self, outcome: Outcome) -> usize {
         self.items.iter().filter(|item| item.outcome == outcome).count()
     }
 
     /// Returns `PARTIAL` or `NOT_EQUAL` if any item has a problem.
-    #[must_use]
     pub fn problem(&self) -> Option<Code> {
         if self.count(Outcome::Failed) > 0 {
             Some(Code::Partial)
@@ -100,13 +97,11 @@ impl Report {
 
     /// Returns the problem item from the earliest wave, which is the likely cause of later
     /// problems.
-    #[must_use]
     pub fn first_bad(&self) -> Option<&ItemReport> {
         self.items.iter().filter(|item| item.outcome.is_bad()).min_by_key(|item| item.wave)
     }
 
     /// Returns the path of the safety file, if one was written.
-    #[must_use]
     pub fn safety_file(&self) -> Option<&Path> {
         match &self.kept {
             Some(Kept::File(file)) => Some(file),

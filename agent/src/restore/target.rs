@@ -125,7 +125,6 @@ pub struct Run<'a> {
 
 impl Run<'_> {
     /// Creates the context for a user-run restore, which has no fence.
-    #[must_use]
     pub fn shown_to(progress: Arc<dyn Progress>) -> Self {
         Self { progress, newest: None, fence: None }
     }

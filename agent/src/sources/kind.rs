@@ -226,13 +226,11 @@ pub struct SourceConfig {
 impl SourceConfig {
     /// Wraps an already open source, for programs that embed the agent as a library. `agent.toml`
     /// cannot configure such a source.
-    #[must_use]
     pub fn of_open(source: Arc<dyn Source>) -> Self {
         Self { name: source.name().to_owned(), kind: None, settings: Arc::new(Open(source)) }
     }
 
     /// Returns the settings if they are of type `T`.
-    #[must_use]
     pub fn settings<T: 'static>(&self) -> Option<&T> {
         (&*self.settings as &dyn Any).downcast_ref()
     }

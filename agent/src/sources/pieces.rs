@@ -29,14 +29,12 @@ pub enum PieceData {
 pub type Cut = Box<dyn FnMut(&[u8]) -> usize + Send>;
 
 /// Splits into fixed-size pieces, which suits data that is modified in place.
-#[must_use]
 pub fn evenly() -> Cut {
     Box::new(<[u8]>::len)
 }
 
 /// Splits at content-defined boundaries. An insertion or deletion changes only the pieces that
 /// contain it.
-#[must_use]
 pub fn by_content() -> Cut {
     Box::new(|bytes| {
         let cut = FastCDC::new(bytes, LEAST, MEAN, PIECE).next();

@@ -194,7 +194,6 @@ impl Trouble {
     }
 
     /// Returns the messages and consequences.
-    #[must_use]
     pub const fn details(self) -> &'static Details {
         self.0
     }

@@ -68,31 +68,26 @@ impl Tree {
     }
 
     /// Returns the number of files, directories and symlinks, including the root.
-    #[must_use]
     pub fn len(&self) -> u64 {
         self.entries.len() as u64
     }
 
     /// Returns `true` if the tree contains only its root.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.entries.len() <= 1
     }
 
     /// Returns the total size of all files, in bytes.
-    #[must_use]
     pub const fn bytes(&self) -> u64 {
         self.bytes
     }
 
     /// Returns the number of sockets, pipes and devices, which backups skip.
-    #[must_use]
     pub const fn skipped(&self) -> u64 {
         self.skipped
     }
 
     /// Returns the path of the smallest regular file. Ties go to the first path.
-    #[must_use]
     pub fn smallest_file(&self) -> Option<PathBuf> {
         let sizes = self.entries.iter().filter_map(|(path, entry)| match &entry.kind {
             Kind::File { size, .. } => Some((*size, path)),
@@ -103,7 +98,6 @@ impl Tree {
     }
 
     /// Returns all differences of `other` from this tree, which is the expected state.
-    #[must_use]
     pub fn differences(&self, other: &Self) -> Vec<Difference> {
         let mut found = Vec::new();
         for (path, expected) in &self.entries {
@@ -121,7 +115,6 @@ impl Tree {
     }
 
     /// Returns the differences at `path` only.
-    #[must_use]
     pub fn differences_at(&self, other: &Self, path: &Path) -> Vec<Difference> {
         let bytes = path.as_os_str().as_bytes();
         let pick = |tree: &Self| {

@@ -57,7 +57,6 @@ pub enum Verb {
 
 impl Verb {
     /// Returns whether the command runs until it is stopped.
-    #[must_use]
     pub const fn runs(&self) -> bool {
         match self {
             Self::Init(arguments) => arguments.run,

@@ -114,7 +114,6 @@ fn known(text: &str) -> Option<String> {
 
 impl EntryView {
     /// Converts a protocol message, including its cluster names.
-    #[must_use]
     pub fn of(entry: &v1::AuditEntry) -> Self {
         let actor = entry.actor.clone().unwrap_or_default();
         Self {
@@ -146,7 +145,6 @@ impl EntryView {
     }
 
     /// Converts an entry that was read from a file.
-    #[must_use]
     pub fn of_entry(entry: &AuditEntry, hash: [u8; 32]) -> Self {
         let role = match &entry.sender.actor {
             Actor::Operator { role, .. } => Some(role.as_str().to_owned()),
@@ -189,7 +187,6 @@ impl EntryView {
     }
 
     /// Reconstructs the audit entry, or returns `None` if the fields are invalid or inconsistent.
-    #[must_use]
     pub fn entry(&self) -> Option<AuditEntry> {
         let node = || self.actor.name.parse().ok().map(NodeId::new);
         let actor = match &*self.actor.kind {
@@ -315,7 +312,6 @@ fn display_text(action: &str, text: &str, zone: &TimeZone, wide: bool) -> String
 }
 
 /// Renders audit entries as a table.
-#[must_use]
 pub fn entry_rows(entries: &[EntryView], zone: &TimeZone) -> String {
     let mut rows = Rows::new(&["NUMBER", "TIME", "ACTOR", "VIA", "ACTION", "SUBJECT", "OUTCOME"])
         .wide_only(&["VIA"]);

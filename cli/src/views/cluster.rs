@@ -86,7 +86,6 @@ impl From<&v1::Cluster> for ClusterView {
 
 /// Returns a warning about revoked clusters, if there are any. Their backups alone do not reveal
 /// the revocation.
-#[must_use]
 pub fn revoked_line(names: &[&str]) -> Option<String> {
     let (names, one) = match names {
         [] => return None,
@@ -129,7 +128,6 @@ impl ClusterView {
 }
 
 /// Renders clusters as a table, sorted by name.
-#[must_use]
 pub fn cluster_rows(clusters: &[ClusterView]) -> String {
     if clusters.is_empty() {
         return NO_CLUSTERS.to_owned();

@@ -64,7 +64,6 @@ impl From<&v1::Finding> for FindingView {
 
 impl FindingView {
     /// Returns the finding's scope: a cluster, a node or the fleet.
-    #[must_use]
     pub fn of(&self) -> String {
         match (&self.cluster, self.node_id) {
             (Some(cluster), _) => format!("cluster {cluster}"),
@@ -74,7 +73,6 @@ impl FindingView {
     }
 
     /// Returns a name that uniquely identifies the finding.
-    #[must_use]
     pub fn name(&self) -> String {
         match self.subject.as_str() {
             "" => format!("{} of {}", self.kind, self.of()),
@@ -85,7 +83,6 @@ impl FindingView {
 
 /// Renders findings as a table, most severe last. Each row has the values that `finding clear`
 /// needs.
-#[must_use]
 pub fn finding_rows(findings: &[FindingView], zone: &TimeZone) -> String {
     let mut rows = Rows::new(&["SEVERITY", "KIND", "SCOPE", "SUBJECT", "SINCE", "MESSAGE", "HELP"]);
     let mut findings: Vec<&FindingView> = findings.iter().collect();
@@ -347,7 +344,6 @@ fn cluster_status(status: &v1::ClusterStatus) -> ClusterStatusView {
 
 impl StatusView {
     /// The facts that `status --watch` reports a change of. Ages, log positions and disk figures change all the time.
-    #[must_use]
     pub fn watched_facts(&self) -> serde_json::Value {
         let nodes = self
             .nodes
@@ -380,7 +376,6 @@ impl StatusView {
     ///
     /// `now` is wall-clock time. Log time does not advance while nothing is committed, so ages
     /// based on it would make old backups look recent.
-    #[must_use]
     pub fn describe(&self, zone: &TimeZone, now: LogTime, all: bool) -> String {
         let now = now.max(LogTime::from_millis(self.log_time_ms));
         let leader = match self.leader_id {
@@ -440,7 +435,6 @@ impl StatusView {
     }
 
     /// Renders the coordinator table and any membership change in progress.
-    #[must_use]
     pub fn node_rows(&self) -> String {
         let mut rows = Rows::new(&[
             "ID",

@@ -188,7 +188,6 @@ impl From<&PointInfo> for PointView {
 }
 
 /// The displayed word for a source's `state` in JSON.
-#[must_use]
 pub fn status_word(state: &str) -> &'static str {
     match state {
         "proved" => "complete",
@@ -235,7 +234,6 @@ impl From<&v1::BundleInfo> for BundleView {
 
 impl PointView {
     /// Returns the backup type in one word.
-    #[must_use]
     pub const fn form(&self) -> &'static str {
         match (self.unchanged, self.full) {
             (true, _) => "unchanged",
@@ -245,7 +243,6 @@ impl PointView {
     }
 
     /// The backup's status in one word.
-    #[must_use]
     pub fn status(&self) -> &'static str {
         if self.absent_bundles > 0 {
             "damaged"
@@ -274,7 +271,6 @@ impl PointView {
     }
 
     /// Renders the backup's details, one per line.
-    #[must_use]
     pub fn describe(&self, zone: &TimeZone) -> String {
         let taken = LogTime::from_millis(self.taken_ms);
         let committed_ms = LogTime::from_millis(self.committed_ms);
@@ -354,7 +350,6 @@ const TIMES_APART_MAX_MS: u64 = 10 * 60 * 1000;
 ///
 /// `taken` comes from the agent's clock and is signed. `committed` comes from the coordinators and
 /// is the time that `--at` matches.
-#[must_use]
 pub fn times_apart(taken: LogTime, committed: LogTime) -> Option<String> {
     let (early, late) = (committed.millis_since(taken), taken.millis_since(committed));
     if early.max(late) <= TIMES_APART_MAX_MS {
@@ -376,7 +371,6 @@ pub fn times_apart(taken: LogTime, committed: LogTime) -> Option<String> {
 }
 
 /// Renders backups as a table, newest first.
-#[must_use]
 pub fn point_rows(points: &[PointView], zone: &TimeZone, now: LogTime) -> String {
     let mut rows =
         Rows::new(&["BACKUP", "COMMITTED", "AGE", "TYPE", "ITEMS", "SIZE", "ADDED", "STATUS"])

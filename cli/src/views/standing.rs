@@ -186,7 +186,6 @@ fn sentence(all: usize, behind: &[String], suspect: &[String], revoked: usize) -
 
 impl Standing {
     /// Builds the summary. `now` is wall-clock time, as for [`StatusView::describe`].
-    #[must_use]
     pub fn of(status: &StatusView, zone: &TimeZone, now: LogTime) -> Self {
         let now = now.max(LogTime::from_millis(status.log_time_ms));
         let is_fresh = |ms| now.millis_since(LogTime::from_millis(ms)) < DAY_MS;
@@ -257,13 +256,11 @@ impl Standing {
 
     /// Renders the problems, most severe last, and then the summary. The end of the output stays on
     /// screen.
-    #[must_use]
     pub fn describe(&self, all: bool) -> String {
         format!("{}\n{}\n", self.describe_needs(all), plain(&self.summary))
     }
 
     /// Renders the problems, most severe last. Unless `all` is set, only the most severe are shown.
-    #[must_use]
     pub fn describe_needs(&self, all: bool) -> String {
         if self.needs.is_empty() {
             return "no findings\n".to_owned();

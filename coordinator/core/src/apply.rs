@@ -28,7 +28,6 @@ pub(crate) struct Context<'a> {
 /// Applies one log entry. The result depends only on the arguments (R1).
 ///
 /// A rejection is a regular outcome (R3), and changes only log time, the session and the audit log.
-#[must_use]
 pub fn apply(state: &mut State, request: &Request, log: &LogContext<'_>) -> Applied {
     state.time = state.time.max(request.time);
     let audit_note = String::new();

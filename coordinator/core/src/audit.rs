@@ -43,7 +43,6 @@ pub enum OperatorRole {
 
 impl OperatorRole {
     /// Returns the role name as it appears in certificates.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Viewer => "viewer",
@@ -75,7 +74,6 @@ pub enum Actor {
 
 impl Actor {
     /// Returns the stable identifier of the actor's kind.
-    #[must_use]
     pub const fn kind(&self) -> &'static str {
         match self {
             Self::Operator { .. } => "operator",
@@ -87,7 +85,6 @@ impl Actor {
     }
 
     /// Returns the name or ID that identifies the actor within its kind.
-    #[must_use]
     pub fn name(&self) -> String {
         match self {
             Self::Operator { name, .. } => name.clone(),
@@ -123,17 +120,14 @@ pub struct Subject {
 
 impl Subject {
     /// Creates a subject for a cluster.
-    #[must_use]
     pub fn cluster(cluster: ClusterId) -> Self {
         Self { cluster: Some(cluster), ..Self::default() }
     }
     /// Creates a subject for a coordinator.
-    #[must_use]
     pub fn node(node: NodeId) -> Self {
         Self { node: Some(node), ..Self::default() }
     }
     /// Creates a subject from text, which is sanitized and truncated.
-    #[must_use]
     pub fn text(text: &str) -> Self {
         Self { text: plain(text), ..Self::default() }
     }
@@ -173,7 +167,6 @@ pub struct AuditEntry {
 
 impl AuditEntry {
     /// Returns whether the request was rejected.
-    #[must_use]
     pub fn is_refused(&self) -> bool {
         !self.refusal.is_empty()
     }
@@ -209,12 +202,10 @@ pub struct AuditLog {
 
 impl AuditLog {
     /// Returns the end of the last closed segment. Entries up to this position are stored in files.
-    #[must_use]
     pub const fn base(&self) -> AuditHead {
         self.base
     }
     /// Returns the number and hash of the last entry. The number is 0 if the log is empty.
-    #[must_use]
     pub const fn head(&self) -> AuditHead {
         self.head
     }
@@ -226,7 +217,6 @@ impl AuditLog {
 
 impl State {
     /// Returns the part of the audit log that is kept in the state.
-    #[must_use]
     pub const fn audit(&self) -> &AuditLog {
         &self.audit
     }

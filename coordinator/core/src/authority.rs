@@ -43,7 +43,6 @@ pub(crate) fn set(
 
 impl State {
     /// Returns the fleet's CA, if the fleet was initialized with its own.
-    #[must_use]
     pub fn authority(&self) -> Option<&Authority> {
         self.authority.as_deref()
     }

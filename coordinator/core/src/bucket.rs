@@ -220,7 +220,6 @@ pub(crate) fn record(state: &mut State, command: &RecordObjects) -> Result<Outco
 
 impl State {
     /// Returns the bundle storage location, or the destination of a migration in progress.
-    #[must_use]
     pub fn home(&self) -> &Home {
         &self.home
     }
@@ -232,7 +231,6 @@ impl State {
 
     /// Counts the bundles that are not on the disks of a quorum of `voters`, whether or not they
     /// are in the bucket. Lost bundles are excluded.
-    #[must_use]
     pub fn not_on_disks(&self, voters: &Voters) -> u64 {
         let is_lacking = |row: &BundleRow| !row.is_nowhere() && !voters.have_majority(&row.holders);
         self.bundles().filter(|(_, row)| is_lacking(row)).count() as u64
@@ -241,14 +239,12 @@ impl State {
     /// Returns whether uploads that were already open added bundles to the bucket after the
     /// migration to disks completed. The leader completes the migration again once those bundles
     /// are on disk.
-    #[must_use]
     pub fn is_left_in_bucket(&self) -> bool {
         self.home.to == BundleHome::Disks && self.bundles.values().any(|row| row.object.is_some())
     }
 
     /// Returns whether every node may delete its copy of a bundle. This requires that the bundle is
     /// in the bucket and that the migration has completed (invariant B1).
-    #[must_use]
     pub fn is_released(&self, bundle: &BundleId) -> bool {
         self.home.to == BundleHome::Bucket
             && self.home.settled
@@ -256,7 +252,6 @@ impl State {
     }
 
     /// Returns whether a node that lacks this bundle should fetch it.
-    #[must_use]
     pub fn wants_copies(&self, row: &BundleRow) -> bool {
         self.home.to == BundleHome::Disks || row.object.is_none()
     }
@@ -270,13 +265,11 @@ impl State {
     }
 
     /// Whether retention released this object, so that a snapshot being saved now may need it.
-    #[must_use]
     pub fn is_pruned_object(&self, generation: LogIndex, bundle: &BundleId) -> bool {
         self.objects.get(&(generation, *bundle)).is_some_and(|row| row.pruned.is_some())
     }
 
     /// Returns whether an object was announced and its upload is still open.
-    #[must_use]
     pub fn is_announced(&self, generation: LogIndex, bundle: &BundleId) -> bool {
         self.objects.get(&(generation, *bundle)).is_some_and(|row| row.lease.is_some())
     }

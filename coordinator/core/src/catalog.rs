@@ -86,7 +86,6 @@ pub struct CatalogRecord {
 
 impl CatalogRecord {
     /// Extracts a cluster from the state at log index `index`. `None` if the cluster does not exist.
-    #[must_use]
     pub fn of(
         state: &State,
         index: LogIndex,
@@ -122,13 +121,11 @@ impl CatalogRecord {
     }
 
     /// The record's name in the catalog.
-    #[must_use]
     pub const fn name(&self) -> RecordName {
         self.name
     }
 
     /// The encoded state, followed by a checksum of the name and those bytes.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let mut bytes = Vec::new();
         codec::write_state(&self.state, &mut bytes).expect("writing to memory cannot fail");
@@ -161,7 +158,6 @@ fn checksum(name: RecordName, body: &[u8]) -> [u8; 32] {
 
 impl State {
     /// Whether the cluster existed and was deleted.
-    #[must_use]
     pub fn was_deleted(&self, cluster: &ClusterId) -> bool {
         self.cluster(cluster).is_none()
             && self.party(&PartyId::Agent(*cluster)).is_some_and(|row| row.is_revoked())

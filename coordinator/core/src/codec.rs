@@ -104,7 +104,6 @@ pub enum DecodeError {
 
 impl DecodeError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::UnsupportedVersion { .. } | Self::Unknown { .. } => Code::UnsupportedVersion,
@@ -121,7 +120,6 @@ impl DecodeError {
 }
 
 /// Encodes a log entry: a version byte followed by the request.
-#[must_use]
 pub fn encode_request(request: &Request) -> Vec<u8> {
     framed(REQUEST_VERSION, &request::to_wire(request))
 }
@@ -140,7 +138,6 @@ pub fn require_known(what: &'static str, level: Level) -> Result<(), DecodeError
 }
 
 /// Encodes an outcome: a version byte followed by the outcome.
-#[must_use]
 pub fn encode_outcome(outcome: &Outcome) -> Vec<u8> {
     framed(OUTCOME_VERSION, &outcome::to_wire(outcome))
 }
@@ -152,7 +149,6 @@ pub fn decode_outcome(bytes: &[u8]) -> Result<Outcome, DecodeError> {
 
 /// Encodes an audit entry into the bytes that are hashed. There is no version byte, because the
 /// hash label includes the version.
-#[must_use]
 pub fn encode_audit_entry(entry: &AuditEntry) -> Vec<u8> {
     audit::put_entry(entry).encode_to_vec()
 }
@@ -168,7 +164,6 @@ pub(crate) fn audit_entry_number(bytes: &[u8]) -> Result<u64, DecodeError> {
 }
 
 /// Encodes a request's sender, which accompanies a forwarded request.
-#[must_use]
 pub fn encode_sender(sender: &Sender) -> Vec<u8> {
     audit::WireSender::put(sender).encode_to_vec()
 }

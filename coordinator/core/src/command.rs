@@ -177,7 +177,6 @@ pub enum Command {
 
 impl Command {
     /// The command's name, for logs and metric labels.
-    #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::InitFleet(_) => "init_fleet",
@@ -240,14 +239,12 @@ impl Command {
     ///
     /// The exceptions are raising the level, and forced recovery, which no leader proposes and
     /// which is read only by the node that wrote it.
-    #[must_use]
     pub const fn waits_for_level(&self) -> bool {
         !matches!(self, Self::RaiseLevel(_) | Self::RecoverByForce(_))
     }
 
     /// Returns the feature level that is required to apply the command. A new command gets the
     /// level of the release that introduces it.
-    #[must_use]
     pub fn level(&self) -> Level {
         match self {
             Self::RecordManualSnapshot(_) => crate::CATALOG_LEVEL,
@@ -762,7 +759,6 @@ pub struct RecordAct {
 
 impl CommitPoint {
     /// Returns whether all added bundles are inline, so that no prior upload is needed.
-    #[must_use]
     pub fn carries(&self) -> bool {
         match &self.content {
             Content::Changed(content) => {
@@ -774,7 +770,6 @@ impl CommitPoint {
     }
 
     /// Returns the total size of the inline bundles.
-    #[must_use]
     pub fn carried_bytes(&self) -> u64 {
         match &self.content {
             Content::Changed(content) => {
@@ -785,7 +780,6 @@ impl CommitPoint {
     }
 
     /// Consumes the commit and returns its inline bundles.
-    #[must_use]
     pub fn into_carried(self) -> Vec<(BundleId, Vec<u8>)> {
         match self.content {
             Content::Changed(content) => content
@@ -802,7 +796,6 @@ impl CommitPoint {
     ///
     /// `apply` rejects commits above [`crate::limits::COMMIT_BYTES_MAX`]. An agent checks this
     /// before it encrypts a repack that would drop too many bundles at once.
-    #[must_use]
     pub fn entry_bytes(&self) -> u64 {
         // IDs, numbers, timestamps and field tags outside the lists take at most 224 bytes.
         let mut bytes: usize = 256;

@@ -51,7 +51,6 @@ pub enum DelayedAct {
 impl DelayedAct {
     /// Returns whether the change affects retention. A fleet's only admin can make such a change
     /// without approval, after the delay.
-    #[must_use]
     pub const fn is_of_retention(&self) -> bool {
         matches!(self, Self::SetPolicies { .. } | Self::SetLabels { .. })
     }
@@ -320,7 +319,6 @@ impl State {
     }
 
     /// Returns the delay setting for pending changes.
-    #[must_use]
     pub const fn act_delay(&self) -> ActDelay {
         self.act_delay
     }
@@ -329,7 +327,6 @@ impl State {
     ///
     /// A retention change needs no approval once its requester has been the only admin for one full
     /// delay. Its own delay starts then.
-    #[must_use]
     pub fn due(&self, row: &DelayedRow, now: LogTime) -> Option<LogTime> {
         if row.approved_by.is_some() {
             return Some(row.due);
@@ -341,7 +338,6 @@ impl State {
     }
 
     /// Returns the changes that the leader should execute now.
-    #[must_use]
     pub fn acts_due(&self, now: LogTime) -> Vec<LogIndex> {
         if self.time_is_frozen() {
             return Vec::new();

@@ -16,7 +16,6 @@ pub const FIRST_RELEASE_LEVEL: Level = Level::new(6);
 impl State {
     /// Returns this state at [`FIRST_RELEASE_LEVEL`], or `None` if that level cannot represent everything
     /// that a restore needs.
-    #[must_use]
     pub fn downgraded(&self) -> Option<Self> {
         let has_newer_content = self.acts.values().any(|act| act.what.is_of_retention())
             || self.findings.values().any(|finding| !finding.held.is_empty());

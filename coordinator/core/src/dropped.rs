@@ -19,18 +19,15 @@ impl BundlePrefix {
     /// Length in bytes.
     pub const LEN: usize = 8;
 
-    #[must_use]
     pub const fn from_bytes(bytes: [u8; 8]) -> Self {
         Self(bytes)
     }
     /// Returns the prefix of a bundle ID.
-    #[must_use]
     pub fn of(bundle: &BundleId) -> Self {
         let mut bytes = [0; Self::LEN];
         bytes.copy_from_slice(&bundle.as_bytes()[..Self::LEN]);
         Self(bytes)
     }
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 8] {
         &self.0
     }
@@ -66,12 +63,10 @@ pub struct Dropped(Vec<BundlePrefix>);
 
 impl Dropped {
     /// Creates the list from decoded prefixes.
-    #[must_use]
     pub fn from_prefixes(prefixes: Vec<BundlePrefix>) -> Self {
         Self(prefixes)
     }
     /// Returns the prefixes in their original order.
-    #[must_use]
     pub fn prefixes(&self) -> &[BundlePrefix] {
         &self.0
     }

@@ -49,7 +49,6 @@ pub struct PartyRow {
 
 impl PartyRow {
     /// Returns whether all of the principal's certificates are revoked.
-    #[must_use]
     pub const fn is_revoked(&self) -> bool {
         self.issued < self.least
     }
@@ -211,13 +210,11 @@ pub struct Revocations {
 impl Revocations {
     /// Returns whether a certificate is revoked according to [`State::is_void`], or was issued by a
     /// CA that is no longer trusted.
-    #[must_use]
     pub fn is_void(&self, party: &PartyId, generation: u32, authority: u32) -> bool {
         is_void(&self.parties, party, generation) || authority < self.least_authority
     }
 
     /// Returns `true` only if no certificate was recorded or revoked between the two snapshots.
-    #[must_use]
     pub fn is_same(&self, other: &Self) -> bool {
         self.parties.ptr_eq(&other.parties) && self.least_authority == other.least_authority
     }
@@ -235,7 +232,6 @@ impl State {
     }
 
     /// Returns the enrollment token with this hash.
-    #[must_use]
     pub fn enrol_token(&self, hash: &[u8; 32]) -> Option<&EnrolToken> {
         self.enrol_tokens.get(hash).map(AsRef::as_ref)
     }
@@ -246,20 +242,17 @@ impl State {
     }
 
     /// Returns a principal's certificate state.
-    #[must_use]
     pub fn party(&self, party: &PartyId) -> Option<&PartyRow> {
         self.parties.get(party).map(AsRef::as_ref)
     }
 
     /// Returns whether a certificate of this principal and generation is revoked. This does not
     /// cover the removal of a coordinator.
-    #[must_use]
     pub fn is_void(&self, party: &PartyId, generation: u32) -> bool {
         is_void(&self.parties, party, generation)
     }
 
     /// Returns a snapshot of the revocation state.
-    #[must_use]
     pub fn revocations(&self) -> Revocations {
         Revocations { parties: self.parties.clone(), least_authority: self.least_authority() }
     }
@@ -270,7 +263,6 @@ impl State {
     }
 
     /// Returns the status of an earlier request with this token and key, if there was one.
-    #[must_use]
     pub fn enrolment(&self, token: &[u8; 32], key: &[u8; 32], now: LogTime) -> Option<Enrolment> {
         let same = |enrolled: &Enrolled| {
             enrolled.token == *token && enrolled.key == *key && now < enrolled.until

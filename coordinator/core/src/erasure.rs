@@ -130,7 +130,6 @@ impl State {
     }
 
     /// Returns whether a bucket object still exists, including one that is waiting to be deleted.
-    #[must_use]
     pub fn has_object(&self, generation: LogIndex, bundle: &BundleId) -> bool {
         self.objects.contains_key(&(generation, *bundle))
             || self.bundles.get(bundle).is_some_and(|row| row.object == Some(generation))

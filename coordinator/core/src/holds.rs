@@ -122,7 +122,6 @@ impl State {
     }
 
     /// Returns the latest expiry time among a cluster's active holds, or `None` if there are none.
-    #[must_use]
     pub fn held_until(&self, cluster: &ClusterId, now: LogTime) -> Option<LogTime> {
         self.holds_of(cluster).map(|(_, hold)| hold.until).filter(|until| *until > now).max()
     }

@@ -73,7 +73,6 @@ pub enum KeysCommand {
 
 impl KeysCommand {
     /// The command's name, for logs and metric labels.
-    #[must_use]
     pub const fn name(&self) -> &'static str {
         match self {
             Self::RotateRecovery(_) => "rotate_recovery",
@@ -92,7 +91,6 @@ impl KeysCommand {
     }
 
     /// Returns whether the command requires feature level 3.
-    #[must_use]
     pub const fn is_of_level_3(&self) -> bool {
         matches!(
             self,
@@ -341,7 +339,6 @@ pub struct Attested {
 
 impl State {
     /// Returns a cluster's key rotation counters.
-    #[must_use]
     pub fn key_orders(&self, cluster: &ClusterId) -> KeyOrders {
         self.keys.orders.get(cluster).copied().unwrap_or_default()
     }
@@ -357,13 +354,11 @@ impl State {
     }
 
     /// Returns a cluster's signing key history, if it has started a new lineage.
-    #[must_use]
     pub fn lineage_of(&self, cluster: &ClusterId) -> Option<&Lineage> {
         self.keys.lineages.get(cluster).map(AsRef::as_ref)
     }
 
     /// Summarizes the share attestations as of `now`.
-    #[must_use]
     pub fn attested(&self, now: LogTime) -> Attested {
         let made = self.keys.former.last().map(|former| former.since);
         let made = made.or_else(|| self.fleet().map(|fleet| fleet.created)).unwrap_or_default();

@@ -33,7 +33,6 @@ pub(crate) fn raise(state: &mut State, context: &mut Context<'_>, command: Raise
 
 impl State {
     /// Returns the active feature level.
-    #[must_use]
     pub const fn level(&self) -> Level {
         self.level
     }

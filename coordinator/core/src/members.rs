@@ -251,7 +251,6 @@ impl State {
     ///
     /// After a forced recovery, this includes every ID that the lost quorum may have assigned
     /// without this node's knowledge.
-    #[must_use]
     pub fn was_removed(&self, node: NodeId) -> bool {
         match self.nodes.get(&node) {
             Some(row) => row.state == NodeState::Removed,
@@ -261,7 +260,6 @@ impl State {
 
     /// Returns whether the fleet has relied on this node's disk, so that losing the disk loses
     /// acknowledged data. `is_first` indicates that the node is known to be an initial member.
-    #[must_use]
     pub fn has_taken_part(&self, node: NodeId, voters: &Voters, is_first: bool) -> bool {
         // An added node votes only after it has the log. Initial members vote from the start, and
         // get a row when their address changes, possibly before they have ever run.
@@ -271,14 +269,12 @@ impl State {
     }
 
     /// Returns the voter change in progress.
-    #[must_use]
     pub fn change(&self) -> Option<&Change> {
         self.change.as_deref()
     }
 
     /// Counts the bundles that are not on a quorum of `voters`, and so block a voter change. Lost
     /// bundles and bundles in the bucket are excluded.
-    #[must_use]
     pub fn not_durable_on(&self, voters: &BTreeSet<NodeId>) -> u64 {
         let voters = Voters::of(voters.clone());
         let is_waited_for = |row: &BundleRow| {
@@ -289,7 +285,6 @@ impl State {
 
     /// Returns the voters of which a quorum must store a bundle for it to be durable: Raft's voters
     /// and, once a change is sealed, also the new voters.
-    #[must_use]
     pub fn durable_on(&self, voters: &Voters) -> Voters {
         match &self.change {
             Some(change) if change.sealed => voters.and(&change.voters),

@@ -300,7 +300,6 @@ pub enum Outcome {
 
 impl Outcome {
     /// Returns the rejection, if the command was rejected.
-    #[must_use]
     pub const fn refusal(&self) -> Option<&Refusal> {
         match self {
             Self::Refused(refusal) => Some(refusal),

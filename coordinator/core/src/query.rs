@@ -52,7 +52,6 @@ impl State {
     ///
     /// A node may delete a bundle only if this returns `false` and the lease under which it was
     /// uploaded has ended.
-    #[must_use]
     pub fn is_needed(&self, bundle: &BundleId) -> bool {
         self.bundles.get(bundle).is_some_and(|row| row.points > 0)
             || self.uploads.values().any(|lease| lease.pinned.contains(bundle))
@@ -61,7 +60,6 @@ impl State {
 
     /// Returns whether an upload lease, read lease or snapshot restore is active, that is, opened
     /// and not yet ended by a log entry.
-    #[must_use]
     pub fn lease_live(&self, lease: &LeaseId) -> bool {
         self.uploads.contains_key(lease)
             || self.reads.contains_key(lease)
@@ -70,14 +68,12 @@ impl State {
 
     /// Returns whether bundles may be uploaded under this ID, which must belong to an active upload
     /// or snapshot restore.
-    #[must_use]
     pub fn brings_bundles(&self, lease: &LeaseId) -> bool {
         self.uploads.contains_key(lease)
             || self.restore.as_ref().is_some_and(|restore| restore.id == *lease)
     }
 
     /// Returns the cluster of an active upload or read lease.
-    #[must_use]
     pub fn lease_cluster(&self, lease: &LeaseId) -> Option<ClusterId> {
         let upload = self.uploads.get(lease).map(|lease| lease.cluster);
         upload.or_else(|| self.reads.get(lease).map(|lease| lease.cluster))
@@ -92,7 +88,6 @@ impl State {
     }
 
     /// Returns the leases that have expired at `time`, up to the limit for one `ExpireLeases`.
-    #[must_use]
     pub fn leases_due(&self, time: LogTime) -> Vec<LeaseId> {
         let uploads = self.uploads.iter().map(|(id, lease)| (id, lease.expires));
         let reads = self.reads.iter().map(|(id, lease)| (id, lease.expires));
@@ -102,14 +97,12 @@ impl State {
 
     /// Returns the sessions that have been idle for [`SESSION_IDLE_MS`] at `time`, up to the limit
     /// for one `ExpireSessions`.
-    #[must_use]
     pub fn sessions_due(&self, time: LogTime) -> Vec<SessionId> {
         let due = self.sessions.iter().filter(|(_, session)| is_idle(session.last_used, time));
         due.map(|(id, _)| *id).take(EXPIRED_MAX).collect()
     }
 
     /// Returns the bundles that at least one of `voters` lacks, ordered by ID.
-    #[must_use]
     pub fn under_replicated(&self, voters: &BTreeSet<NodeId>) -> Vec<UnderReplicated> {
         self.bundles
             .iter()
@@ -125,7 +118,6 @@ impl State {
     }
 
     /// Returns the bundles that `node` lacks, ordered by ID.
-    #[must_use]
     pub fn missing_on(&self, node: NodeId) -> Vec<MissingBundle> {
         self.bundles
             .iter()
@@ -149,14 +141,12 @@ impl State {
     }
 
     /// Returns a cluster's newest backup.
-    #[must_use]
     pub fn newest_point(&self, cluster: &ClusterId) -> Option<&PointRow> {
         self.points(cluster).next_back()
     }
 
     /// The last good backup of a cluster: complete, not known to be damaged, and neither empty nor taken
     /// since one of its sources became empty.
-    #[must_use]
     pub fn newest_proved_point(&self, cluster: &ClusterId) -> Option<&PointRow> {
         let last = self.last_before_emptied(cluster).unwrap_or(Sequence::new(u64::MAX));
         let mut points = self.points(cluster).rev().skip_while(|point| point.sequence > last);
@@ -164,13 +154,11 @@ impl State {
     }
 
     /// Returns a cluster's newest backup that was committed at or before `time`.
-    #[must_use]
     pub fn point_at(&self, cluster: &ClusterId, time: LogTime) -> Option<&PointRow> {
         self.points(cluster).rev().find(|point| point.committed <= time)
     }
 
     /// Returns the status of one cluster.
-    #[must_use]
     pub fn cluster_status(&self, id: &ClusterId) -> Option<ClusterStatus<'_>> {
         let cluster = self.cluster(id)?;
         Some(ClusterStatus {
@@ -184,14 +172,12 @@ impl State {
     }
 
     /// Returns the status of every cluster, ordered by ID.
-    #[must_use]
     pub fn status(&self) -> Vec<ClusterStatus<'_>> {
         self.clusters.keys().filter_map(|id| self.cluster_status(id)).collect()
     }
 
     /// Returns the commit time of a cluster's newest backup, including an unchanged one, or its
     /// registration time if it has none.
-    #[must_use]
     pub fn last_heard(&self, cluster: &Cluster) -> LogTime {
         let newest = self.points(&cluster.id).next_back();
         newest.map_or(cluster.registered, |point| point.committed)

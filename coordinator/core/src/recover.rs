@@ -116,7 +116,6 @@ impl State {
 
     /// Returns the number of forced recoveries. If two nodes each consider the other removed, the
     /// one with the higher count is authoritative.
-    #[must_use]
     pub fn recovery_count(&self) -> u64 {
         self.recoveries.len() as u64
     }

@@ -432,7 +432,6 @@ impl Refusal {
     }
 
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::FleetMissing => Code::Unavailable,
@@ -515,22 +514,18 @@ macro_rules! words {
             /// All variants, for tests and documentation.
             pub const ALL: &'static [Self] = &[ $( Self::$variant, )* ];
             /// Returns the number that represents this variant in encoded outcomes.
-            #[must_use]
             pub(crate) const fn to_tag(self) -> u32 {
                 match self { $( Self::$variant => $tag, )* }
             }
             /// Returns the variant with this number.
-            #[must_use]
             pub(crate) const fn from_tag(tag: u32) -> Option<Self> {
                 match tag { $( $tag => Some(Self::$variant), )* _ => None }
             }
             $(#[$sdoc])*
-            #[must_use]
             pub const fn $second(self) -> &'static str {
                 match self { $( Self::$variant => $rule, )* }
             }
             /// Returns the stable error code for this variant.
-            #[must_use]
             pub const fn code(self) -> Code {
                 match self { $( Self::$variant => Code::$code, )* }
             }

@@ -356,7 +356,6 @@ fn remove_old_nodes(
 impl State {
     /// Returns a copy of the state whose sequence numbers, once restored, start `steps` steps later
     /// than they otherwise would.
-    #[must_use]
     pub fn with_later_points(&self, steps: u64) -> Self {
         let later = |row: &Cluster| {
             let issued = row.sequence_floor.max(row.head.sequence).get();
@@ -368,28 +367,24 @@ impl State {
     }
 
     /// Returns the snapshot restore in progress.
-    #[must_use]
     pub fn restore(&self) -> Option<&Restore> {
         self.restore.as_ref()
     }
 
     /// Returns the time of the last snapshot restore while its finding is open. Older data reflects
     /// the time of the snapshot.
-    #[must_use]
     pub fn restored_at(&self) -> Option<LogTime> {
         let findings = self.findings_of(Scope::Fleet).filter(|(key, _)| key.kind == RESTORED.name);
         findings.map(|(_, finding)| finding.since).max()
     }
 
     /// Returns the bundles that backups need and that have no known copy.
-    #[must_use]
     pub fn absent_bundles(&self) -> BTreeSet<proto_types::BundleId> {
         self.bundles.iter().filter(|(_, row)| row.is_nowhere()).map(|(id, _)| *id).collect()
     }
 
     /// Counts a backup's bundles that have no known copy. The backup can be restored only if this
     /// is zero.
-    #[must_use]
     pub fn absent_of(&self, point: &crate::rows::PointRow) -> u64 {
         self.bundles_of(point).filter(|(_, row)| row.is_nowhere()).count() as u64
     }

@@ -26,7 +26,6 @@ pub struct RecoveryPublicKey {
 
 impl RecoveryPublicKey {
     /// Returns the fingerprint that appears in the headers of key bundles and wrapped keys.
-    #[must_use]
     pub fn fingerprint(&self) -> KeyFingerprint {
         KeyFingerprint::of_recovery_key(&self.hpke, &self.signing)
     }
@@ -79,11 +78,9 @@ impl fmt::Debug for Restore {
 pub struct Instance([u8; 16]);
 
 impl Instance {
-    #[must_use]
     pub const fn from_bytes(bytes: [u8; 16]) -> Self {
         Self(bytes)
     }
-    #[must_use]
     pub const fn as_bytes(&self) -> &[u8; 16] {
         &self.0
     }
@@ -144,7 +141,6 @@ pub struct Cluster {
 
 impl Cluster {
     /// Returns the sequence number of the next backup.
-    #[must_use]
     pub fn next_sequence(&self) -> Sequence {
         self.head.sequence.max(self.sequence_floor).next()
     }
@@ -228,7 +224,6 @@ pub struct PointRow {
 
 impl PointRow {
     /// Returns the backup's unique position among all commits of the fleet.
-    #[must_use]
     pub const fn place(&self) -> (u32, LogIndex) {
         (self.generation, self.index)
     }
@@ -240,7 +235,6 @@ impl PointRow {
 
     /// Returns whether the backup has at least one source and every source is complete. Only such
     /// backups count as good.
-    #[must_use]
     pub fn is_proved(&self) -> bool {
         !self.proofs.is_empty() && self.proofs.iter().all(|proof| proof.state == ProofState::Proved)
     }
@@ -283,7 +277,6 @@ pub struct BundleRow {
 
 impl BundleRow {
     /// Returns whether the bundle has no known copy on any node or in the bucket.
-    #[must_use]
     pub fn is_nowhere(&self) -> bool {
         self.holders.is_empty() && self.object.is_none() && !self.in_log
     }
@@ -301,7 +294,6 @@ pub enum BundleHome {
 
 impl BundleHome {
     /// Returns the name used in messages, metrics and JSON.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Disks => "disks",
@@ -396,7 +388,6 @@ pub struct SnapshotRow {
 
 impl SnapshotRow {
     /// Returns whether the snapshot was read back from its target and verified.
-    #[must_use]
     pub const fn is_good(&self) -> bool {
         self.sha256.is_some()
     }
@@ -436,7 +427,6 @@ pub enum ReadPurpose {
 
 impl ReadPurpose {
     /// Returns the name used in messages, metrics and JSON.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Restore => "restore",

@@ -94,13 +94,11 @@ impl State {
     }
 
     /// Returns the latest scheduled snapshot, whether or not it succeeded.
-    #[must_use]
     pub fn last_snapshot(&self) -> Option<&SnapshotRow> {
         self.last_snapshot.as_ref()
     }
 
     /// Returns the latest scheduled snapshot that was read back and verified.
-    #[must_use]
     pub fn last_good_snapshot(&self) -> Option<&SnapshotRow> {
         self.last_good_snapshot.as_ref()
     }

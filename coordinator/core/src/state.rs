@@ -82,31 +82,26 @@ pub struct State {
 
 impl State {
     /// Returns the state before the first log entry.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
 
     /// Returns the fleet, if it is initialized.
-    #[must_use]
     pub fn fleet(&self) -> Option<&Fleet> {
         self.fleet.as_deref()
     }
 
     /// Returns the latest log time seen. It never decreases, even across snapshots.
-    #[must_use]
     pub fn log_time(&self) -> LogTime {
         self.time
     }
 
     /// Returns the cluster with this ID.
-    #[must_use]
     pub fn cluster(&self, id: &ClusterId) -> Option<&Cluster> {
         self.clusters.get(id).map(AsRef::as_ref)
     }
 
     /// Returns the cluster with this name.
-    #[must_use]
     pub fn cluster_named(&self, name: &str) -> Option<&Cluster> {
         self.clusters().find(|cluster| cluster.name == name)
     }
@@ -117,7 +112,6 @@ impl State {
     }
 
     /// Returns a backup.
-    #[must_use]
     pub fn point(&self, cluster: &ClusterId, sequence: Sequence) -> Option<&PointRow> {
         self.points.get(&(*cluster, sequence)).map(AsRef::as_ref)
     }
@@ -130,7 +124,6 @@ impl State {
     }
 
     /// Returns a bundle's row, or `None` if no committed backup requires the bundle.
-    #[must_use]
     pub fn bundle(&self, id: &BundleId) -> Option<&BundleRow> {
         self.bundles.get(id).map(Arc::as_ref)
     }
@@ -145,7 +138,6 @@ impl State {
     }
 
     /// Returns an active upload lease.
-    #[must_use]
     pub fn upload(&self, lease: &LeaseId) -> Option<&UploadLease> {
         self.uploads.get(lease)
     }
@@ -156,7 +148,6 @@ impl State {
     }
 
     /// Returns an active read lease.
-    #[must_use]
     pub fn read(&self, lease: &LeaseId) -> Option<&ReadLease> {
         self.reads.get(lease)
     }
@@ -166,7 +157,6 @@ impl State {
         self.reads.iter()
     }
 
-    #[must_use]
     pub fn session(&self, id: &SessionId) -> Option<&Session> {
         self.sessions.get(id)
     }

@@ -152,26 +152,22 @@ impl State {
     }
 
     /// Returns the current CA's number, which is 0 for the first CA.
-    #[must_use]
     pub fn authority_number(&self) -> u32 {
         u32::try_from(self.succession.former.len()).unwrap_or(u32::MAX)
     }
 
     /// Returns the lowest CA number whose certificates are trusted.
-    #[must_use]
     pub fn least_authority(&self) -> u32 {
         self.authority_number() - u32::from(self.authority_overlaps())
     }
 
     /// Returns whether the previous CA is still trusted.
-    #[must_use]
     pub fn authority_overlaps(&self) -> bool {
         self.succession.former.last().is_some_and(|last| !last.ended)
     }
 
     /// Returns whether a principal has presented a certificate from the newest CA during this
     /// rotation.
-    #[must_use]
     pub fn has_moved(&self, party: &PartyId) -> bool {
         self.succession.moved.contains(party)
     }

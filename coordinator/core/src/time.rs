@@ -65,19 +65,16 @@ pub(crate) fn confirm(state: &mut State, context: &mut Context<'_>) -> Outcome {
 impl State {
     /// Returns whether pruning and the expiry of holds, leases and sessions are paused. If so, such
     /// commands must not be proposed, and `apply` must reject them.
-    #[must_use]
     pub const fn time_is_frozen(&self) -> bool {
         self.freeze.is_some()
     }
 
     /// Returns the cause and start of the time freeze, if there is one.
-    #[must_use]
     pub fn freeze(&self) -> Option<&Freeze> {
         self.freeze.as_deref()
     }
 
     /// Returns whether the feature level supports freezing time.
-    #[must_use]
     pub fn can_freeze_time(&self) -> bool {
         self.level >= Level::new(2)
     }
@@ -85,14 +82,12 @@ impl State {
 
 impl Freeze {
     /// Returns the finding that is open while time is frozen.
-    #[must_use]
     pub fn topic() -> Topic {
         Topic::of_fleet(&CLOCK_JUMPED)
     }
 
     /// Builds the command that raises the finding. The leader proposes it while time is frozen, so
     /// it reopens if a user clears it.
-    #[must_use]
     pub fn raise(&self) -> RaiseFinding {
         Self::topic().raise(self.jump.message())
     }
@@ -100,7 +95,6 @@ impl Freeze {
 
 impl Jump {
     /// Describes the jump for users.
-    #[must_use]
     pub fn message(&self) -> String {
         let seconds = self.by_ms.unsigned_abs() / 1000;
         let by = format!("{}h {:02}m {:02}s", seconds / 3600, seconds / 60 % 60, seconds % 60);

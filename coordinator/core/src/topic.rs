@@ -15,44 +15,37 @@ pub struct Topic {
 }
 
 impl Topic {
-    #[must_use]
     pub fn new(kind: &'static FindingKind, scope: Scope, subject: impl ToString) -> Self {
         let (name, subject) = (kind.name.to_owned(), subject.to_string());
         Self { kind, key: FindingKey { scope, kind: name, subject } }
     }
 
     /// Creates a handle for a fleet finding without a subject.
-    #[must_use]
     pub fn of_fleet(kind: &'static FindingKind) -> Self {
         Self::new(kind, Scope::Fleet, "")
     }
 
     /// Creates a handle for a coordinator finding without a subject.
-    #[must_use]
     pub fn of_node(kind: &'static FindingKind, node: NodeId) -> Self {
         Self::new(kind, Scope::Node(node), "")
     }
 
     /// Creates a handle for a cluster finding without a subject.
-    #[must_use]
     pub fn of_cluster(kind: &'static FindingKind, cluster: ClusterId) -> Self {
         Self::new(kind, Scope::Cluster(cluster), "")
     }
 
     /// Returns the finding's key in the state.
-    #[must_use]
     pub const fn key(&self) -> &FindingKey {
         &self.key
     }
 
     /// Returns the finding if it is open.
-    #[must_use]
     pub fn standing<'s>(&self, state: &'s State) -> Option<&'s Finding> {
         state.findings.get(&self.key).map(AsRef::as_ref)
     }
 
     /// Builds the command that raises the finding, with its kind's severity and remedy.
-    #[must_use]
     pub fn raise(&self, message: impl Into<String>) -> RaiseFinding {
         RaiseFinding {
             key: self.key.clone(),
@@ -64,21 +57,18 @@ impl Topic {
     }
 
     /// Builds the command that raises the finding with another severity, which its kind must allow.
-    #[must_use]
     pub fn raise_as(&self, severity: Severity, message: impl Into<String>) -> RaiseFinding {
         debug_assert!(self.kind.can_be(severity), "{} is never {severity:?}", self.kind.name);
         RaiseFinding { severity, ..self.raise(message) }
     }
 
     /// Builds the command that clears the finding.
-    #[must_use]
     pub fn clear(&self) -> Command {
         Command::ClearFinding(ClearFinding { key: self.key.clone() })
     }
 
     /// Returns the command, if any, that makes the finding open exactly while `due` is set. An open
     /// finding keeps its text.
-    #[must_use]
     pub fn settle(&self, state: &State, due: Option<RaiseFinding>) -> Option<Command> {
         match (due, self.standing(state)) {
             (Some(finding), None) => Some(finding.into()),

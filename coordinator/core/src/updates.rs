@@ -59,7 +59,6 @@ pub struct LogId {
 
 impl LogId {
     /// Returns the ID as a nonzero number.
-    #[must_use]
     pub fn get(self) -> u64 {
         // Use the random tail of the ID, not its timestamp prefix. The result is small enough for
         // every JSON parser.
@@ -81,14 +80,12 @@ pub struct Watched {
 
 impl State {
     /// Returns the ID of the log history that produced this state.
-    #[must_use]
     pub fn log_id(&self) -> LogId {
         let restore = self.fleet().and_then(|fleet| fleet.restored_from);
         LogId { restore, recoveries: self.recoveries.len() as u64 }
     }
 
     /// Returns the baseline for [`Watched::updates`].
-    #[must_use]
     pub fn watched(&self) -> Watched {
         Watched {
             log: self.log_id(),
@@ -111,7 +108,6 @@ impl Watched {
     ///
     /// Returns `None` if the log history differs, in which case the snapshot is not a valid
     /// baseline.
-    #[must_use]
     pub fn updates(&self, now: &State) -> Option<Vec<Update>> {
         if self.log != now.log_id() {
             return None;

@@ -6,7 +6,6 @@ use std::collections::BTreeSet;
 use proto_types::NodeId;
 
 /// Returns the quorum size for this number of voters.
-#[must_use]
 pub const fn majority(voters: usize) -> usize {
     voters / 2 + 1
 }
@@ -19,19 +18,16 @@ pub struct Voters {
 
 impl Voters {
     /// Creates a configuration with one set.
-    #[must_use]
     pub fn of(voters: BTreeSet<NodeId>) -> Self {
         Self { sets: vec![voters] }
     }
 
     /// Creates a joint configuration.
-    #[must_use]
     pub fn joint(sets: impl IntoIterator<Item = BTreeSet<NodeId>>) -> Self {
         Self { sets: sets.into_iter().collect() }
     }
 
     /// Returns the configuration with one more set.
-    #[must_use]
     pub fn and(&self, voters: &BTreeSet<NodeId>) -> Self {
         let mut sets = self.sets.clone();
         if !sets.contains(voters) {
@@ -41,13 +37,11 @@ impl Voters {
     }
 
     /// Returns every node that votes in any of the sets.
-    #[must_use]
     pub fn all(&self) -> BTreeSet<NodeId> {
         self.sets.iter().flatten().copied().collect()
     }
 
     /// Returns the only set, or `None` during joint consensus.
-    #[must_use]
     pub fn settled(&self) -> Option<&BTreeSet<NodeId>> {
         match &self.sets[..] {
             [one] => Some(one),
@@ -56,7 +50,6 @@ impl Voters {
     }
 
     /// Returns whether `nodes` form a quorum of each set. Returns `false` if there are no sets.
-    #[must_use]
     pub fn have_majority(&self, nodes: &BTreeSet<NodeId>) -> bool {
         !self.sets.is_empty() && self.lacking(nodes).is_none()
     }

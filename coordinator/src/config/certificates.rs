@@ -40,7 +40,6 @@ impl CertificatesConfig {
     }
 
     /// Returns the lifetime of a new certificate for this principal, in milliseconds.
-    #[must_use]
     pub fn life_ms(self, party: &Party) -> u64 {
         let seconds = match party {
             Party::Agent(_) => self.agent_seconds,
@@ -52,7 +51,6 @@ impl CertificatesConfig {
 
     /// Returns the maximum connection age, a fraction of the lifetime that remains when a
     /// certificate is renewed.
-    #[must_use]
     pub fn connection_age(self) -> Duration {
         let all = [self.agent_seconds, self.operator_seconds, self.coordinator_seconds];
         let shortest = all.into_iter().flatten().min();

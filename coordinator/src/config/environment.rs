@@ -41,7 +41,6 @@ pub(super) fn overrides(variables: impl IntoIterator<Item = (String, String)>) -
 
 /// Returns whether this is a service link variable, which Kubernetes injects for a Service whose
 /// name begins with `strongroom`.
-#[must_use]
 pub fn is_service_link(name: &str, value: &str) -> bool {
     let of_port = |rest: &str| {
         let protocol = rest.trim_start_matches(|c: char| c.is_ascii_digit());

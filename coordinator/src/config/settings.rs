@@ -130,19 +130,16 @@ impl Settings {
     }
 
     /// Returns the sections as TOML.
-    #[must_use]
     pub fn text(&self) -> String {
         self.table.to_string()
     }
 
     /// Returns the files that the sections name.
-    #[must_use]
     pub fn files(&self) -> &[SettingsFile] {
         &self.files
     }
 
     /// Returns the section names.
-    #[must_use]
     pub fn sections(&self) -> Vec<String> {
         self.table.keys().cloned().collect()
     }

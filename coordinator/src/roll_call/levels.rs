@@ -20,13 +20,11 @@ pub(crate) struct Levels {
 impl Levels {
     /// Returns this version's levels, with `max` as the maximum if given. A config file cannot
     /// exceed this version's level, but a test can.
-    #[must_use]
     pub(crate) fn up_to(max: Option<Level>) -> Self {
         Self { min: Level::OLDEST, max: max.unwrap_or(Level::NEWEST) }
     }
 
     /// Parses the levels that another node reports. A node that reports none supports only level 1.
-    #[must_use]
     pub(crate) fn told(min: u32, max: u32) -> Self {
         let level = |number: u32| u16::try_from(number).ok().filter(|n| *n > 0).map(Level::new);
         Self { min: level(min).unwrap_or_default(), max: level(max).unwrap_or_default() }

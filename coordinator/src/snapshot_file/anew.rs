@@ -16,21 +16,18 @@ const IDS_PER_STEP: u64 = 60;
 
 impl Usable {
     /// Returns the `host:port` addresses of the coordinators in the state.
-    #[must_use]
     pub fn addresses(&self) -> Vec<String> {
         let nodes = self.state.nodes().filter(|node| node.state == NodeState::Admitted);
         nodes.map(|node| node.address.clone()).collect()
     }
 
     /// Returns `true` if the state has an issued or revoked certificate for this user.
-    #[must_use]
     pub fn knows_operator(&self, name: &str) -> bool {
         self.state.party(&PartyId::Operator(name.to_owned())).is_some()
     }
 
     /// Returns `true` if the user's certificate of this generation is valid after the snapshot is
     /// restored.
-    #[must_use]
     pub fn lets_in(&self, operator: &str, generation: u32) -> bool {
         lets_in(self.state.party(&PartyId::Operator(operator.to_owned())), generation)
     }
@@ -45,7 +42,6 @@ impl Usable {
     }
 
     /// Returns the first node ID for a fleet that is initialized from this snapshot at `now`.
-    #[must_use]
     pub fn first_node(&self, now: LogTime) -> u64 {
         let age_ms = now.as_millis().saturating_sub(self.meta.log_time_ms);
         self.last_node() + 1 + age_ms / 1000

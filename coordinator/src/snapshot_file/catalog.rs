@@ -41,13 +41,11 @@ impl SnapshotCatalog {
     }
 
     /// Returns the damaged records that no intact record replaces.
-    #[must_use]
     pub fn damaged(&self) -> &[RecordName] {
         &self.damaged
     }
 
     /// Returns the objects whose signed headers [`Self::merge_into`] needs.
-    #[must_use]
     pub fn objects(&self) -> Vec<(BundleId, LogIndex)> {
         self.merge.objects().into_iter().collect()
     }
@@ -71,13 +69,11 @@ impl SnapshotCatalog {
 
 impl Usable {
     /// Whether the fleet kept its bundles in a bucket.
-    #[must_use]
     pub fn uses_bucket(&self) -> bool {
         self.state.home().to == BundleHome::Bucket
     }
 
     /// Whether the fleet wrote a catalog, and the snapshot cannot be used without the bucket.
-    #[must_use]
     pub fn needs_catalog(&self) -> bool {
         self.uses_bucket() && self.state.level() >= CATALOG_LEVEL && !self.meta.includes_bundles
     }

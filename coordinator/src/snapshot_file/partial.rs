@@ -41,7 +41,6 @@ pub struct Usable {
 
 impl Usable {
     /// Returns the IDs, such as `harbour@12`, of the backups that need any of these bundles.
-    #[must_use]
     pub fn points_with(&self, bundles: &BTreeSet<BundleId>) -> Vec<String> {
         if bundles.is_empty() {
             return Vec::new();

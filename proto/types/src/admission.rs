@@ -20,13 +20,11 @@ pub struct AdminAdmission {
 impl AdminAdmission {
     /// Returns the signed bytes: the domain separator, then all fields in order. Only the last
     /// field has a variable length.
-    #[must_use]
     pub fn signing_input(&self) -> Vec<u8> {
         [DOMAIN, self.fleet.as_bytes(), &self.token, self.name.as_bytes()].concat()
     }
 
     /// Returns `true` if `signature` is a valid signature of this statement by `signer`.
-    #[must_use]
     pub fn is_signed_by(&self, signer: &SigningPublicKey, signature: &[u8; 64]) -> bool {
         verify(signer, &self.signing_input(), signature)
     }

@@ -19,28 +19,23 @@ macro_rules! codes {
             /// All codes, for documentation and tests.
             pub const ALL: &'static [Code] = &[ $( Code::$variant, )* ];
             /// Returns the code's stable name.
-            #[must_use]
             pub const fn as_str(self) -> &'static str {
                 match self { $( Code::$variant => $text, )* }
             }
             /// Returns `true` if the same request may succeed later without any intervention.
-            #[must_use]
             pub const fn is_retryable(self) -> bool {
                 match self { $( Code::$variant => $retry, )* }
             }
             /// Returns the CLI's exit code.
-            #[must_use]
             pub const fn exit_code(self) -> u8 {
                 match self { $( Code::$variant => $exit, )* }
             }
             /// Returns a human-readable description.
-            #[must_use]
             pub const fn meaning(self) -> &'static str {
                 // Each doc comment line starts with a space.
                 match self { $( Code::$variant => concat!($($meaning),+).trim_ascii(), )* }
             }
             /// Returns general advice for this code. An error's own message may be more specific.
-            #[must_use]
             pub const fn remedy(self) -> &'static str {
                 match self { $( Code::$variant => $remedy, )* }
             }

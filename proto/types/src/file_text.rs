@@ -2,7 +2,6 @@
 
 /// Decodes UTF-8 with or without a byte order mark, or UTF-16 with one. Returns `None` if the bytes
 /// are not valid text.
-#[must_use]
 pub fn file_text(bytes: &[u8]) -> Option<String> {
     match bytes {
         [0xef, 0xbb, 0xbf, text @ ..] => std::str::from_utf8(text).ok().map(str::to_owned),

@@ -16,7 +16,6 @@ pub enum Severity {
 
 impl Severity {
     /// Returns the name used in output, metrics and JSON.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Info => "info",
@@ -39,7 +38,6 @@ pub enum FindingEnd {
 
 impl FindingEnd {
     /// Returns the name used in JSON.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::ByItself => "by-itself",
@@ -69,7 +67,6 @@ pub struct FindingKind {
 
 impl FindingKind {
     /// Returns `true` if a finding of this kind can have this severity.
-    #[must_use]
     pub fn can_be(&self, severity: Severity) -> bool {
         severity == self.severity || self.otherwise.iter().any(|(other, _)| *other == severity)
     }

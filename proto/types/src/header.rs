@@ -53,7 +53,6 @@ impl BundleFormat {
     pub const NEWEST: Self = Self::V3;
 
     /// Returns the newest format that every member of a fleet at this feature level can read.
-    #[must_use]
     pub fn of_level(level: Level) -> Self {
         match level.get() {
             0..5 => Self::V1,
@@ -62,7 +61,6 @@ impl BundleFormat {
         }
     }
     /// Returns the version number stored in the file.
-    #[must_use]
     pub const fn number(self) -> u16 {
         match self {
             Self::V1 => 1,
@@ -97,7 +95,6 @@ pub enum BundleKind {
 
 impl BundleKind {
     /// Returns the byte stored in the file.
-    #[must_use]
     pub const fn to_byte(self) -> u8 {
         match self {
             Self::Config => 1,
@@ -107,7 +104,6 @@ impl BundleKind {
         }
     }
     /// Returns the kind that a byte encodes, if any.
-    #[must_use]
     pub const fn from_byte(byte: u8) -> Option<Self> {
         match byte {
             1 => Some(Self::Config),
@@ -118,7 +114,6 @@ impl BundleKind {
         }
     }
     /// Returns the name used in output, metrics and JSON.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Config => "config",
@@ -231,14 +226,12 @@ pub enum HeaderError {
 
 impl HeaderError {
     /// Returns `true` if the error indicates a bundle from a newer release.
-    #[must_use]
     pub const fn is_newer(&self) -> bool {
         matches!(self, Self::UnsupportedVersion { found: 1.. } | Self::UnsupportedSuite { .. })
     }
 }
 
 /// Returns the bytes that a header's Ed25519 signature covers.
-#[must_use]
 pub fn header_signing_input(header: &[u8]) -> Vec<u8> {
     [SIGNING_DOMAIN, header].concat()
 }
@@ -249,7 +242,6 @@ impl ClearHeader {
     /// # Panics
     /// Panics if there are more than [`MAX_DEK_IDS`] data key IDs. The caller must reject that
     /// earlier.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.dek_ids.len() <= MAX_DEK_IDS, "too many DEK ids for a header");
         let mut out = Vec::with_capacity(FIXED_BYTES + self.dek_ids.len() * DekId::LEN);
@@ -347,7 +339,6 @@ pub struct SignedHeader {
 
 impl SignedHeader {
     /// Combines a header with its signature.
-    #[must_use]
     pub fn new(header: ClearHeader, signature: [u8; 64]) -> Self {
         let bytes = header.encode();
         Self { header, bytes, signature }
@@ -404,36 +395,30 @@ impl SignedHeader {
     }
 
     /// Encodes the file's trailer.
-    #[must_use]
     pub fn to_trailer(&self) -> Vec<u8> {
         let len = u32::try_from(self.bytes.len()).expect("a header is short");
         [&self.bytes[..], &self.signature, &len.to_le_bytes(), &TRAILER_MAGIC].concat()
     }
 
     /// Returns the length of the trailer.
-    #[must_use]
     pub fn trailer_bytes(&self) -> u64 {
         (self.bytes.len() + 64 + 4 + 8) as u64
     }
 
     /// Returns the length of the whole file.
-    #[must_use]
     pub fn file_bytes(&self) -> u64 {
         self.header.body_bytes + self.trailer_bytes()
     }
 
     /// Returns the parsed header.
-    #[must_use]
     pub const fn header(&self) -> &ClearHeader {
         &self.header
     }
     /// Returns the header's bytes as they were signed.
-    #[must_use]
     pub fn header_bytes(&self) -> &[u8] {
         &self.bytes
     }
     /// Returns the signature.
-    #[must_use]
     pub const fn signature(&self) -> &[u8; 64] {
         &self.signature
     }
@@ -465,7 +450,6 @@ impl SignedHeader {
 /// Encoding of the lead, the first 16 bytes of a bundle file.
 impl BundleKind {
     /// Returns the lead for a file of this kind.
-    #[must_use]
     pub fn lead(self, format: BundleFormat) -> [u8; LEAD_BYTES] {
         let mut lead = [0; LEAD_BYTES];
         lead[..8].copy_from_slice(&LEAD_MAGIC);

@@ -35,7 +35,6 @@ macro_rules! bytes_id {
             pub const ZERO: Self = Self([0; $len]);
 
             /// Wraps raw bytes.
-            #[must_use]
             pub const fn from_bytes(bytes: [u8; $len]) -> Self {
                 Self(bytes)
             }
@@ -54,17 +53,14 @@ macro_rules! bytes_id {
                 Self(bytes)
             }
             /// Returns the raw bytes.
-            #[must_use]
             pub const fn as_bytes(&self) -> &[u8; $len] {
                 &self.0
             }
             /// Returns `true` if all bytes are zero.
-            #[must_use]
             pub fn is_zero(&self) -> bool {
                 self.0 == [0; $len]
             }
             /// Returns the first eight hexadecimal digits, for display.
-            #[must_use]
             pub fn short(&self) -> String {
                 hex::encode(&self.0[..4])
             }
@@ -116,12 +112,10 @@ macro_rules! number_id {
 
         impl $name {
             /// Wraps the number.
-            #[must_use]
             pub const fn new(value: $int) -> Self {
                 Self(value)
             }
             /// Returns the number.
-            #[must_use]
             pub const fn get(self) -> $int {
                 self.0
             }
@@ -187,7 +181,6 @@ bytes_id!(
 
 impl SigningPublicKey {
     /// Returns the key's SHA-256 fingerprint.
-    #[must_use]
     pub fn fingerprint(&self) -> KeyFingerprint {
         KeyFingerprint::of(self.as_bytes())
     }
@@ -195,14 +188,12 @@ impl SigningPublicKey {
 
 impl KeyFingerprint {
     /// Computes the SHA-256 of a public key's bytes.
-    #[must_use]
     pub fn of(public_key: &[u8]) -> Self {
         Self(Sha256::digest(public_key))
     }
 
     /// Computes the fingerprint of a fleet's recovery key: SHA-256 over a domain separator and both
     /// public keys.
-    #[must_use]
     pub fn of_recovery_key(hpke: &[u8; 32], signing: &[u8; 32]) -> Self {
         Self(Sha256::digest_parts(&[b"strongroom recovery public v1\0", hpke, signing]))
     }
@@ -210,7 +201,6 @@ impl KeyFingerprint {
 
 impl BundleId {
     /// Computes the ID from the whole file.
-    #[must_use]
     pub fn of(file: &[u8]) -> Self {
         Self(Sha256::digest(file))
     }

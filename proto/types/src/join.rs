@@ -10,14 +10,12 @@ const ENROL_DOMAIN: &[u8] = b"strongroom enrolment token v1\0";
 
 /// Returns the hash under which the fleet stores a join token: SHA-256 over a domain separator, the
 /// fleet ID and the secret.
-#[must_use]
 pub fn join_token_hash(fleet: FleetId, secret: &[u8; 32]) -> [u8; 32] {
     Sha256::digest_parts(&[DOMAIN, fleet.as_bytes(), secret])
 }
 
 /// Returns the hash under which the fleet stores an enrollment token. It is computed like a join
 /// token's, with a different domain separator.
-#[must_use]
 pub fn enrol_token_hash(fleet: FleetId, secret: &[u8; 32]) -> [u8; 32] {
     Sha256::digest_parts(&[ENROL_DOMAIN, fleet.as_bytes(), secret])
 }

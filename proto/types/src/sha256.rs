@@ -12,7 +12,6 @@ pub struct Sha256(Context);
 
 impl Sha256 {
     /// Creates an empty hasher.
-    #[must_use]
     pub fn new() -> Self {
         Self(Context::new(&SHA256))
     }
@@ -23,7 +22,6 @@ impl Sha256 {
     }
 
     /// Returns the digest.
-    #[must_use]
     pub fn finalize(self) -> [u8; 32] {
         let digest = self.0.finish();
         // A SHA-256 digest is always 32 bytes long.
@@ -31,13 +29,11 @@ impl Sha256 {
     }
 
     /// Returns the digest of `bytes`.
-    #[must_use]
     pub fn digest(bytes: impl AsRef<[u8]>) -> [u8; 32] {
         Self::digest_parts(&[bytes.as_ref()])
     }
 
     /// Returns the digest of the concatenated parts.
-    #[must_use]
     pub fn digest_parts(parts: &[&[u8]]) -> [u8; 32] {
         let mut hash = Self::new();
         parts.iter().for_each(|part| hash.update(part));

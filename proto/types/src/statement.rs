@@ -31,7 +31,6 @@ pub struct PointStatement {
 impl PointStatement {
     /// Returns the signed bytes: the domain separator, then all fields in order, with integers in
     /// little-endian.
-    #[must_use]
     pub fn signing_input(&self) -> Vec<u8> {
         [
             SIGNING_DOMAIN,
@@ -49,7 +48,6 @@ impl PointStatement {
 
     /// Returns `true` if `signature` is a valid signature of this statement by `signer`. It is
     /// deterministic, so `apply` may call it.
-    #[must_use]
     pub fn is_signed_by(&self, signer: &SigningPublicKey, signature: &[u8; 64]) -> bool {
         VerifyingKey::from_bytes(signer.as_bytes()).is_ok_and(|key| {
             key.verify_strict(&self.signing_input(), &Signature::from_bytes(signature)).is_ok()

@@ -23,7 +23,6 @@ pub struct RecoverySuccession {
 
 impl RecoverySuccession {
     /// Returns the signed bytes: the domain separator, then all fields in order.
-    #[must_use]
     pub fn signing_input(&self) -> Vec<u8> {
         [RECOVERY_DOMAIN, self.fleet.as_bytes(), self.former.as_bytes(), &self.hpke, &self.signing]
             .concat()
@@ -31,7 +30,6 @@ impl RecoverySuccession {
 
     /// Returns `true` if `signature` is a valid signature of this statement by `signer`. It is
     /// deterministic, so `apply` may call it.
-    #[must_use]
     pub fn is_signed_by(&self, signer: &SigningPublicKey, signature: &[u8; 64]) -> bool {
         verify(signer, &self.signing_input(), signature)
     }
@@ -53,7 +51,6 @@ pub struct LineageStatement {
 impl LineageStatement {
     /// Returns the signed bytes: the domain separator, then all fields in order, with integers in
     /// little-endian.
-    #[must_use]
     pub fn signing_input(&self) -> Vec<u8> {
         [
             LINEAGE_DOMAIN,
@@ -67,7 +64,6 @@ impl LineageStatement {
 
     /// Returns `true` if `signature` is a valid signature of this statement by `signer`. It is
     /// deterministic, so `apply` may call it.
-    #[must_use]
     pub fn is_signed_by(&self, signer: &SigningPublicKey, signature: &[u8; 64]) -> bool {
         verify(signer, &self.signing_input(), signature)
     }

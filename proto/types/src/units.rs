@@ -17,12 +17,10 @@ impl LogTime {
     pub const ZERO: Self = Self(0);
 
     /// Wraps milliseconds since the Unix epoch.
-    #[must_use]
     pub const fn from_millis(millis: u64) -> Self {
         Self(millis)
     }
     /// Returns the milliseconds since the Unix epoch.
-    #[must_use]
     pub const fn as_millis(self) -> u64 {
         self.0
     }
@@ -32,7 +30,6 @@ impl LogTime {
         Self(self.0.saturating_add(millis))
     }
     /// Returns the milliseconds since `earlier`, or 0 if `earlier` is later.
-    #[must_use]
     pub const fn millis_since(self, earlier: Self) -> u64 {
         self.0.saturating_sub(earlier.0)
     }
@@ -53,12 +50,10 @@ impl Level {
     pub const NEWEST: Self = Self(8);
 
     /// Wraps a number.
-    #[must_use]
     pub const fn new(number: u16) -> Self {
         Self(number)
     }
     /// Returns the number.
-    #[must_use]
     pub const fn get(self) -> u16 {
         self.0
     }
@@ -85,12 +80,10 @@ pub struct ByteCount(u64);
 
 impl ByteCount {
     /// Wraps a number of bytes.
-    #[must_use]
     pub const fn new(bytes: u64) -> Self {
         Self(bytes)
     }
     /// Returns the number of bytes.
-    #[must_use]
     pub const fn get(self) -> u64 {
         self.0
     }
@@ -116,7 +109,6 @@ impl fmt::Display for ByteCount {
 }
 
 /// Formats a number with a singular or plural noun, such as "1 item", "2 items" or "3 entries".
-#[must_use]
 pub fn count(number: impl Into<u64>, noun: &str) -> String {
     let number = number.into();
     match noun.strip_suffix('y').filter(|stem| !stem.ends_with(['a', 'e'])) {

@@ -99,13 +99,11 @@ impl BucketError {
     }
 
     /// Returns `true` if the object does not exist.
-    #[must_use]
     pub fn is_not_found(&self) -> bool {
         self.code() == Code::BundleNotFound
     }
 
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match &self.cause {
             Cause::Own(code, _) => *code,

@@ -41,20 +41,17 @@ pub struct SimObjects {
 
 impl SimObjects {
     /// Creates an empty store.
-    #[must_use]
     pub fn new(fates: Fates) -> Self {
         Self { inner: Arc::default(), fates }
     }
 
     /// Returns a bucket for this store. It supports only objects that fit in one request.
-    #[must_use]
     pub fn bucket(&self) -> Bucket {
         let way = Way { store: Arc::new(self.clone()), without_checksums: None };
         Bucket::new(way, Path::default(), Waits::Never, &self.to_string())
     }
 
     /// Returns a bucket for the same objects that never fails.
-    #[must_use]
     pub fn without_faults(&self) -> Bucket {
         Self { fates: Arc::new(|| Fate::Answered), ..self.clone() }.bucket()
     }

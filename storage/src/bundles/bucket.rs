@@ -74,19 +74,16 @@ fn failed(id: &BundleId) -> impl Fn(BucketError) -> BundleError {
 
 impl BucketBundleStore {
     /// Creates a store for one generation in `bucket`.
-    #[must_use]
     pub fn new(bucket: Bucket, generation: LogIndex) -> Self {
         Self { bucket, generation, uploads: Arc::default() }
     }
 
     /// Returns a store for another generation in the same bucket.
-    #[must_use]
     pub fn of(&self, generation: LogIndex) -> Self {
         Self { generation, ..self.clone() }
     }
 
     /// Returns the underlying bucket.
-    #[must_use]
     pub const fn bucket(&self) -> &Bucket {
         &self.bucket
     }
@@ -138,7 +135,6 @@ impl BucketBundleStore {
     }
 
     /// Returns this process's incomplete uploads of all generations.
-    #[must_use]
     pub fn begun(&self) -> Vec<(BundleId, LogIndex)> {
         lock(&self.uploads).keys().copied().collect()
     }

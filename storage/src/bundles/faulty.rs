@@ -64,7 +64,6 @@ struct Faults {
 
 impl FaultyBundleStore {
     /// Wraps a store, with no faults initially.
-    #[must_use]
     pub fn new(inner: Arc<dyn BundleStore>) -> Self {
         Self { inner, faults: Mutex::default() }
     }

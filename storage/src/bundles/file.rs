@@ -136,7 +136,6 @@ impl FileBundleStore {
 
     /// Opens the bundle store of a read-only data directory, such as on a [`disk::ReadOnlyDisk`].
     /// Every visible bundle is treated as stored, and nothing is created or removed.
-    #[must_use]
     pub fn look(home: &DataDir) -> Self {
         Self {
             disk: Arc::clone(home.disk()),

@@ -37,7 +37,6 @@ struct Inner {
 impl ReservedDisk {
     /// Creates a disk that reserves `bytes` in `dir` once [`ReservedDisk::hold`] is called.
     /// Existing placeholders can be used from the first write.
-    #[must_use]
     pub fn new(disk: Arc<dyn Disk>, dir: &Path, bytes: u64) -> Self {
         let (dir, piece_bytes) = (dir.to_owned(), bytes / PIECES);
         let is_out_of_room = AtomicBool::new(false);
@@ -45,13 +44,11 @@ impl ReservedDisk {
     }
 
     /// Returns the directory that contains the placeholders.
-    #[must_use]
     pub fn dir(&self) -> &Path {
         &self.inner.dir
     }
 
     /// Returns `true` if a write has failed on a full disk and none has succeeded since.
-    #[must_use]
     pub fn is_out_of_room(&self) -> bool {
         self.inner.is_out_of_room.load(Ordering::Relaxed)
     }
@@ -95,7 +92,6 @@ impl ReservedDisk {
 
     /// Releases one placeholder for a writer that ran out of space. Returns `false` if none is
     /// left.
-    #[must_use]
     pub fn give(&self) -> bool {
         self.inner.give()
     }

@@ -81,7 +81,6 @@ pub struct SyncCall {
 
 impl SimDisk {
     /// Creates an empty disk with unlimited capacity.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }
@@ -100,7 +99,6 @@ impl SimDisk {
     }
 
     /// Returns the number of modifying or syncing operations since the disk was created.
-    #[must_use]
     pub fn operations(&self) -> u64 {
         self.lock().operations
     }
@@ -137,13 +135,11 @@ impl SimDisk {
     }
 
     /// Returns all syncs so far, in order.
-    #[must_use]
     pub fn syncs(&self) -> Vec<SyncCall> {
         self.lock().syncs.clone()
     }
 
     /// Returns the names of all steps so far ([`super::steps`]).
-    #[must_use]
     pub fn steps(&self) -> BTreeSet<String> {
         self.lock().steps.clone()
     }
@@ -180,13 +176,11 @@ impl SimDisk {
     }
 
     /// Returns the paths of all currently visible files, sorted.
-    #[must_use]
     pub fn files(&self) -> Vec<PathBuf> {
         self.lock().files()
     }
 
     /// Returns an independent copy with the same contents, all durable, and no faults.
-    #[must_use]
     pub fn fork(&self) -> Self {
         Self { state: Arc::new(Mutex::new(self.lock().fork())) }
     }

@@ -123,7 +123,6 @@ pub const ALL: [&str; 88] = [
 ];
 
 /// Returns a step's name. For an unknown kind of file, it includes the file's name.
-#[must_use]
 pub fn name(action: Action, path: &Path, to: Option<&Path>) -> String {
     let verb = match action {
         Action::Create => "create",
@@ -160,7 +159,6 @@ fn directory(path: &Path) -> &str {
 }
 
 /// Classifies a file by its name and its directory's name (`docs/formats-storage.md`).
-#[must_use]
 pub fn kind(path: &Path) -> String {
     let (name, parent) = (last(path), path.parent().map_or("", last));
     let ending = name.split_once('.').map_or("", |(_, ending)| ending);

@@ -27,7 +27,6 @@ struct Books {
 
 impl MemoryLedger {
     /// Creates an empty ledger.
-    #[must_use]
     pub fn new() -> Self {
         Self::default()
     }

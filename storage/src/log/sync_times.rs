@@ -54,7 +54,6 @@ impl SyncTimes {
     }
 
     /// Returns the current statistics.
-    #[must_use]
     pub fn figure(&self) -> SyncFigure {
         self.lock().figure(Instant::now())
     }

@@ -139,14 +139,12 @@ impl SnapshotStore {
     }
 
     /// Returns the newest published snapshot.
-    #[must_use]
     pub fn newest(&self) -> Option<StoredSnapshot> {
         self.lock().newest.clone()
     }
 
     /// Returns the files quarantined during this or an earlier startup. They are kept until the
     /// caller has reported them, since the next snapshot often follows within a second.
-    #[must_use]
     pub fn damaged(&self) -> Vec<DamagedSnapshot> {
         self.lock().damaged.clone()
     }

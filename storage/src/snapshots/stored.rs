@@ -52,26 +52,22 @@ impl StoredSnapshot {
         Ok(Self { inner: Arc::new(inner) })
     }
 
-    #[must_use]
     pub fn meta(&self) -> &SnapshotMeta {
         &self.inner.meta
     }
 
     /// Returns the index of the last entry covered, if any.
-    #[must_use]
     pub fn last_index(&self) -> Option<u64> {
         self.inner.meta.last_log_id.map(|id| id.index)
     }
 
     /// Returns the content length.
-    #[must_use]
     pub fn content_bytes(&self) -> u64 {
         self.inner.content_bytes
     }
 
     /// Returns the SHA-256 of the content, which is sent with the snapshot so that the receiver can
     /// verify it.
-    #[must_use]
     pub fn digest(&self) -> SnapshotDigest {
         self.inner.digest
     }
@@ -88,7 +84,6 @@ impl StoredSnapshot {
     }
 
     /// Returns a reader at the start of the content.
-    #[must_use]
     pub fn reader(&self) -> SnapshotReader {
         SnapshotReader { snapshot: self.clone(), at: 0 }
     }

@@ -53,7 +53,6 @@ impl SnapshotWriter {
     }
 
     /// Returns the number of content bytes written so far.
-    #[must_use]
     pub fn content_bytes(&self) -> u64 {
         self.at + self.buffer.len() as u64 - self.content_at
     }

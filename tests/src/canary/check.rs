@@ -39,7 +39,6 @@ pub struct Found {
 }
 
 /// Returns all consistency violations in a valid snapshot file.
-#[must_use]
 pub fn check(file: &Found, save: &Save, canaries: &[Canary]) -> Vec<String> {
     let mut wrong = file.wrong.clone();
     let mut tried: BTreeMap<ClusterId, u64> = BTreeMap::new();

@@ -63,7 +63,6 @@ pub struct Plan {
 
 impl Plan {
     /// Generates the plan for a round.
-    #[must_use]
     pub fn draw(seed: u64, round: u32) -> Self {
         // Seed each round separately, so that a single round can be rerun.
         let mut random = fastrand::Rng::with_seed(seed ^ (u64::from(round) + 1) << 32);

@@ -55,19 +55,16 @@ impl Node {
     }
 
     /// Returns the gRPC address as `host:port`.
-    #[must_use]
     pub fn address(&self) -> String {
         format!("{}:{}", self.host.0, self.port.number())
     }
 
     /// Returns the metrics address as `host:port`.
-    #[must_use]
     pub fn metrics_address(&self) -> String {
         format!("{}:{}", self.host.0, self.metrics_port.number())
     }
 
     /// Returns the directory that contains the node's config, log and data.
-    #[must_use]
     pub fn directory(&self) -> &Path {
         &self.directory
     }
@@ -93,24 +90,20 @@ impl Node {
     }
 
     /// Returns the process ID. Panics if the node is not running.
-    #[must_use]
     pub fn process_id(&self) -> u32 {
         self.process.as_ref().expect("it runs").id()
     }
 
     /// Returns the data directory.
-    #[must_use]
     pub fn data(&self) -> &Path {
         &self.data
     }
 
     /// Returns the path of the config file.
-    #[must_use]
     pub fn config(&self) -> PathBuf {
         self.directory.join("coordinator.toml")
     }
 
-    #[must_use]
     pub fn log(&self) -> Log {
         Log::at(&self.log_path())
     }
@@ -174,7 +167,6 @@ impl Node {
     }
 
     /// Builds the command that runs the coordinator.
-    #[must_use]
     pub fn command(&self) -> Command {
         let mut command = match &self.host.1 {
             None => Command::new(&self.program),
@@ -203,7 +195,6 @@ impl Node {
     }
 
     /// Returns whether the test has started the node and not yet stopped it.
-    #[must_use]
     pub const fn runs(&self) -> bool {
         self.process.is_some()
     }
@@ -262,7 +253,6 @@ impl Node {
     }
 
     /// Returns the path of a stored bundle.
-    #[must_use]
     pub fn bundle_path(&self, id: BundleId) -> PathBuf {
         let name = id.to_string();
         self.data.join("bundles").join(&name[..2]).join(&name[2..4]).join(&name)
@@ -270,7 +260,6 @@ impl Node {
 
     /// Returns all complete and partial bundle files in the bundle directory, excluding quarantined
     /// ones.
-    #[must_use]
     pub fn bundle_files(&self) -> Vec<PathBuf> {
         walkdir::WalkDir::new(self.data.join("bundles"))
             .into_iter()

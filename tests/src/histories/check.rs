@@ -49,7 +49,6 @@ fn build() -> Result<PathBuf, String> {
 /// Checks a history file. If it is not linearizable, writes a visualization to `picture`.
 ///
 /// Panics if the checker cannot be built or cannot read the history.
-#[must_use]
 pub fn check(history: &Path, picture: Option<&Path>) -> Verdict {
     let done = Command::new(checker().expect("the checker can be built"))
         .arg(history)

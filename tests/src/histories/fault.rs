@@ -64,7 +64,6 @@ pub struct Plan {
 
 impl Plan {
     /// Generates the plan for a seed.
-    #[must_use]
     pub fn draw(seed: u64) -> Self {
         let mut random = fastrand::Rng::with_seed(seed);
         let steps = std::array::from_fn(|_| Step {

@@ -52,7 +52,6 @@ pub struct Checks {
 }
 
 impl Checks {
-    #[must_use]
     pub fn new(oracle: Oracle, policy: Option<RetentionPolicy>) -> Self {
         Self { inner: Arc::default(), oracle, policy }
     }
@@ -62,13 +61,11 @@ impl Checks {
     }
 
     /// Returns the newest state that any coordinator has applied.
-    #[must_use]
     pub fn newest(&self) -> Option<Applied> {
         self.lock().newest.clone()
     }
 
     /// Returns the last state that a coordinator has applied since it started.
-    #[must_use]
     pub fn of(&self, node: NodeId) -> Option<Applied> {
         self.lock().by_node.get(&node).cloned()
     }
@@ -79,19 +76,16 @@ impl Checks {
     }
 
     /// Returns the number of states checked.
-    #[must_use]
     pub fn count(&self) -> u64 {
         self.lock().checked
     }
 
     /// Returns the number of pruned backups.
-    #[must_use]
     pub fn pruned(&self) -> u64 {
         self.lock().pruned
     }
 
     /// Returns whether a backup was in an applied state and is gone from the newest one.
-    #[must_use]
     pub fn was_pruned(&self, cluster: &str, sequence: u64) -> bool {
         let inner = self.lock();
         let Some(Applied { state, .. }) = &inner.newest else { return false };
@@ -109,13 +103,11 @@ impl Checks {
     }
 
     /// Returns whether a second history is allowed.
-    #[must_use]
     pub fn is_forked(&self) -> bool {
         self.lock().intact.is_some()
     }
 
     /// Returns the callback that checks each state that a coordinator applies.
-    #[must_use]
     pub fn witness(&self, node: NodeId) -> Witness {
         let checks = self.clone();
         Arc::new(move |state, index, voters| checks.look(node, state, index, voters))
@@ -254,7 +246,6 @@ fn invariant_k3_points_name_their_predecessor(
 }
 
 /// Returns the path of a bundle on a coordinator's disk.
-#[must_use]
 pub fn bundle_path(id: BundleId) -> std::path::PathBuf {
     let name = id.to_string();
     ["/data/bundles", &name[..2], &name[2..4], &name].iter().collect()
@@ -264,7 +255,6 @@ pub fn bundle_path(id: BundleId) -> std::path::PathBuf {
 /// the bucket. `excused` lists the copies that the simulation has damaged.
 ///
 /// This also detects violations of B2, where a bundle is deleted while still needed.
-#[must_use]
 pub fn invariant_b1_needed_bundles_are_on_a_majority(
     applied: &Applied,
     disks: &BTreeMap<NodeId, SimDisk>,
@@ -302,7 +292,6 @@ pub fn invariant_b1_needed_bundles_are_on_a_majority(
 }
 
 /// Checks that no file on a coordinator contains plaintext.
-#[must_use]
 pub fn invariant_k1_no_coordinator_has_plaintext(node: NodeId, disk: &SimDisk) -> Option<String> {
     let mark = super::workload::MARK.as_bytes();
     disk.files().into_iter().find_map(|path| {
@@ -313,7 +302,6 @@ pub fn invariant_k1_no_coordinator_has_plaintext(node: NodeId, disk: &SimDisk) -
 }
 
 /// Checks that no object in the bucket contains plaintext.
-#[must_use]
 pub fn invariant_k1_no_object_has_plaintext(objects: &Objects) -> Option<String> {
     let found = objects.find(super::workload::MARK.as_bytes())?;
     Some(format!("invariant_k1: the object {found} is in clear"))

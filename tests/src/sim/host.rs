@@ -26,7 +26,6 @@ const BEGIN_MS: i64 = 1_790_002_785_000;
 pub struct SimRandom(Mutex<fastrand::Rng>);
 
 impl SimRandom {
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Mutex::new(fastrand::Rng::with_seed(seed)))
     }
@@ -80,7 +79,6 @@ pub struct Host<T> {
 
 impl<T: Send + 'static> Host<T> {
     /// Creates a host with no process.
-    #[must_use]
     pub fn new(id: HostId, name: &str, network: Network, seed: u64) -> Self {
         // Leak a few bytes per host, so that a thread can record which host it is running.
         let name = String::leak(name.to_owned());
@@ -139,13 +137,11 @@ impl<T: Send + 'static> Host<T> {
     }
 
     /// Returns whether the host has a process.
-    #[must_use]
     pub const fn is_up(&self) -> bool {
         self.process.is_some()
     }
 
     /// Returns whether the process is paused.
-    #[must_use]
     pub const fn is_paused(&self) -> bool {
         self.is_paused
     }

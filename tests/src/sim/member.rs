@@ -52,7 +52,6 @@ pub struct Member {
 impl Member {
     /// Creates a coordinator with an empty disk. `seeds` are the initial members, and any other
     /// node joins them.
-    #[must_use]
     pub fn new(
         id: HostId,
         seeds: &[HostId],

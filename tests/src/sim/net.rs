@@ -91,7 +91,6 @@ enum Event {
 }
 
 /// Returns a host's `host:port`.
-#[must_use]
 pub fn address(host: HostId) -> String {
     format!("10.0.0.{host}:7400")
 }
@@ -107,7 +106,6 @@ fn socket(host: HostId) -> Option<SocketAddr> {
 
 impl Network {
     /// Creates a network with no faults and no hosts.
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(Inner {
             now: 0,
@@ -129,7 +127,6 @@ impl Network {
     }
 
     /// Returns the socket interface for a host.
-    #[must_use]
     pub fn of(&self, host: HostId) -> Arc<dyn Net> {
         Arc::new(Sockets { network: self.clone(), host })
     }
@@ -165,7 +162,6 @@ impl Network {
     }
 
     /// Returns the number of delivered packets.
-    #[must_use]
     pub fn arrived(&self) -> u64 {
         self.lock().arrived
     }

@@ -18,7 +18,6 @@ pub struct Objects {
 
 impl Objects {
     /// Creates an empty store. `seed` determines which requests fail.
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         let random = Mutex::new(fastrand::Rng::with_seed(seed));
         let failing = Arc::new(Mutex::new(0));
@@ -34,7 +33,6 @@ impl Objects {
     }
 
     /// Returns the bucket handle for the coordinators.
-    #[must_use]
     pub fn bucket(&self) -> Bucket {
         self.store.bucket()
     }
@@ -46,7 +44,6 @@ impl Objects {
 
     /// Returns whether the object that the state references for a bundle exists and is intact, or
     /// `None` if the state references no object.
-    #[must_use]
     pub fn holds(&self, id: &BundleId, row: &BundleRow) -> Option<bool> {
         let store = BucketBundleStore::new(self.store.without_faults(), row.object?);
         Some(store.read(id).is_ok_and(|content| BundleId::of(&content) == *id))
@@ -65,7 +62,6 @@ impl Objects {
     }
 
     /// Returns the name of the first object that contains these bytes.
-    #[must_use]
     pub fn find(&self, bytes: &[u8]) -> Option<String> {
         let store = self.store.without_faults();
         let objects = store.list("").expect("it can be listed");
@@ -77,7 +73,6 @@ impl Objects {
 }
 
 /// Returns whether bundles are migrating between the disks and the bucket.
-#[must_use]
 pub fn are_moving(state: &State) -> bool {
     let home = state.home();
     home.changed.get() > 0 && !home.settled

@@ -100,12 +100,10 @@ impl Desk {
         self.lock().orders.push_back(order);
     }
     /// Removes and returns the oldest outcome.
-    #[must_use]
     pub fn done(&self) -> Option<Done> {
         self.lock().done.pop_front()
     }
     /// Returns whether no request is queued or in progress.
-    #[must_use]
     pub fn is_idle(&self) -> bool {
         self.lock().orders.is_empty()
     }

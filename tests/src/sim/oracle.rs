@@ -53,7 +53,6 @@ pub struct Oracle {
 }
 
 impl Oracle {
-    #[must_use]
     pub fn new(trace: Trace) -> Self {
         Self { inner: Arc::default(), trace }
     }
@@ -69,7 +68,6 @@ impl Oracle {
     }
 
     /// Returns whether [`Oracle::make_sources_append_only`] was called.
-    #[must_use]
     pub fn are_sources_append_only(&self) -> bool {
         self.lock().is_append_only
     }
@@ -82,7 +80,6 @@ impl Oracle {
     }
 
     /// Returns the first violation, if any.
-    #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.lock().failure.clone()
     }
@@ -103,7 +100,6 @@ impl Oracle {
 
     /// Returns the sequence number of a cluster's newest acknowledged backup, or 0 if there is
     /// none.
-    #[must_use]
     pub fn newest(&self, cluster: &str) -> u64 {
         let inner = self.lock();
         let book = inner.books.get(cluster);
@@ -112,7 +108,6 @@ impl Oracle {
 
     /// Returns the newest sequence number that any client has seen. A read that starts now must
     /// return at least this.
-    #[must_use]
     pub fn floor(&self, cluster: &str) -> u64 {
         let newest = self.newest(cluster);
         self.lock().books.get(cluster).map_or(0, |book| book.seen.max(newest))
@@ -139,7 +134,6 @@ impl Oracle {
     }
 
     /// Returns all acknowledged backups of a cluster.
-    #[must_use]
     pub fn points(&self, cluster: &str) -> BTreeMap<u64, Acknowledged> {
         self.lock().books.get(cluster).map(|book| book.acknowledged.clone()).unwrap_or_default()
     }
@@ -150,7 +144,6 @@ impl Oracle {
     }
 
     /// Returns all acknowledged holds.
-    #[must_use]
     pub fn holds(&self) -> Vec<AcknowledgedHold> {
         self.lock().holds.clone()
     }
@@ -162,7 +155,6 @@ impl Oracle {
 
     /// Returns the numbers of acknowledged backups, reads, and backups that were restored and
     /// compared.
-    #[must_use]
     pub fn totals(&self) -> (u64, u64, u64) {
         let inner = self.lock();
         let points = inner.books.values().map(|book| book.acknowledged.len() as u64).sum();

@@ -40,7 +40,6 @@ impl RetentionPolicy {
     }
 
     /// Returns the policy file.
-    #[must_use]
     pub fn to_yaml(self) -> String {
         let Self { last, within, hourly, .. } = self;
         let hourly = if hourly > 0 { format!(", hourly: {hourly}") } else { String::new() };
@@ -112,7 +111,6 @@ pub fn invariant_b2_pruning_is_allowed(
 }
 
 /// Checks that every backup with an unexpired hold exists.
-#[must_use]
 pub fn invariant_b2_held_backups_stay(holds: &[AcknowledgedHold], state: &State) -> Option<String> {
     let mut active = holds.iter().filter(|hold| hold.until_ms > state.log_time().as_millis());
     let broken = active.find(|hold| !has_backup(state, &hold.cluster, hold.sequence))?;
@@ -120,7 +118,6 @@ pub fn invariant_b2_held_backups_stay(holds: &[AcknowledgedHold], state: &State)
 }
 
 /// Returns whether a state contains this backup.
-#[must_use]
 pub fn has_backup(state: &State, cluster: &str, sequence: u64) -> bool {
     let sequence = proto_types::Sequence::new(sequence);
     state.cluster_named(cluster).is_some_and(|row| state.point(&row.id, sequence).is_some())

@@ -34,7 +34,6 @@ pub fn hear_panics() {
 }
 
 /// Returns and clears the last panic recorded on this thread.
-#[must_use]
 pub fn take_panic() -> Option<String> {
     PANIC.take()
 }
@@ -65,7 +64,6 @@ struct Inner {
 impl Trace {
     /// Creates an empty log. `place` is replaced by `~` in each line. If `printed` is set, lines
     /// also go to standard output.
-    #[must_use]
     pub fn new(place: &str, printed: bool) -> Self {
         Self(Arc::new(Mutex::new(Inner {
             now: 0,
@@ -85,7 +83,6 @@ impl Trace {
     }
 
     /// Returns the simulated time in milliseconds.
-    #[must_use]
     pub fn now(&self) -> u64 {
         self.lock().now
     }
@@ -106,7 +103,6 @@ impl Trace {
     }
 
     /// Returns the most recent lines.
-    #[must_use]
     pub fn tail(&self) -> String {
         self.lock().last.iter().map(String::as_str).collect()
     }

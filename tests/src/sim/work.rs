@@ -32,7 +32,6 @@ pub struct SimSpawn {
 
 impl SimSpawn {
     /// Creates a spawner for one host. `seed` determines the delays before blocking work runs.
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         Self { random: Mutex::new(fastrand::Rng::with_seed(seed)) }
     }

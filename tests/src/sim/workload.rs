@@ -63,7 +63,6 @@ impl Site {
     }
 
     /// Copies all files, as cloning the machine would.
-    #[must_use]
     pub fn clone_to(&self, directory: PathBuf) -> Self {
         for entry in walkdir::WalkDir::new(&self.directory) {
             let entry = entry.expect("the directory is readable");

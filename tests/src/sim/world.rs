@@ -98,7 +98,6 @@ fn place() -> TempDir {
 impl World {
     /// Creates a fleet, starts its coordinators and admin, and queues the registration of its
     /// clusters. The seed chooses the number of coordinators unless `members` is set.
-    #[must_use]
     pub fn new(
         seed: u64,
         is_printed: bool,
@@ -229,7 +228,6 @@ impl World {
     }
 
     /// Copies a site for another agent of the same cluster.
-    #[must_use]
     pub fn clone_site(&self, site: &Site) -> Site {
         site.clone_to(self.place.path().join(format!("{}-{}", site.cluster, self.agents.len())))
     }
@@ -336,7 +334,6 @@ impl World {
     }
 
     /// Returns the voters in the newest state, or the initial members if there are none yet.
-    #[must_use]
     pub fn voters(&self) -> Vec<HostId> {
         let newest = self.checks.newest();
         let all = newest.map(|applied| applied.voters.all()).unwrap_or_default();
@@ -346,7 +343,6 @@ impl World {
 
     /// Returns the reason why the fleet has not yet recovered from the faults that ended at
     /// `since`, or `None` if it has.
-    #[must_use]
     pub fn not_healed(&self, since: u64) -> Option<String> {
         let newest = self.checks.newest()?;
         for id in newest.voters.all() {

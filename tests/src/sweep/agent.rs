@@ -35,7 +35,6 @@ fn lay_out(to: &Path, files: &[(PathBuf, Vec<u8>)], changes: &[Change]) {
 ///
 /// An unreadable key must be rejected, or set aside and replaced with a notice to the user. It must
 /// never be replaced silently. Panics if the directory is already damaged.
-#[must_use]
 pub fn sweep_directory(
     directory: &Path,
     cluster: ClusterId,
@@ -96,7 +95,6 @@ pub fn sweep_directory(
 
 /// Sweeps the recovery key files: the secret key, the public key and one share. Panics if a file is
 /// already damaged.
-#[must_use]
 pub fn sweep_recovery(secret: &Path, public: &Path, share: &Path, step: usize) -> Vec<Row> {
     type Read = fn(&str) -> Option<String>;
     let kinds: [(&str, &Path, Read); 3] = [

@@ -62,7 +62,6 @@ pub async fn sweep_export(path: &Path, scratch: &Path, step: usize) -> Row {
 }
 
 /// Sweeps a coordinator snapshot. Panics if the file is already damaged.
-#[must_use]
 pub fn sweep_snapshot(path: &Path, step: usize) -> Row {
     let bytes = std::fs::read(path).expect("a snapshot");
     let read = |bytes: &[u8]| {

@@ -92,7 +92,6 @@ pub struct DataDirectory {
 
 impl DataDirectory {
     /// Loads the directory of a stopped coordinator. Panics if it is damaged.
-    #[must_use]
     pub fn load(root: &Path) -> Self {
         let home = DataDir::open_any(Arc::new(ReadOnlyDisk), root).expect("a data directory");
         let identity = home.identity();
@@ -172,7 +171,6 @@ impl DataDirectory {
 
     /// Sweeps `HOME`, the marker, log segments and snapshots. `earlier` is an older copy of the
     /// same directory.
-    #[must_use]
     pub fn sweep_state(&self, earlier: &Self, step: usize) -> Vec<Row> {
         let mut rows = Vec::new();
         for kind in ["HOME", "marker", "segment", "snapshot"] {
@@ -214,7 +212,6 @@ impl DataDirectory {
     }
 
     /// Sweeps the stored bundles. A damaged copy must never be read as valid.
-    #[must_use]
     pub fn sweep_bundles(&self, step: usize) -> Row {
         let mut row = Row::of("bundle");
         let disk = SimDisk::new();
@@ -253,7 +250,6 @@ impl DataDirectory {
     }
 
     /// Sweeps the closed audit log segments. Each is verified against its expected final hash.
-    #[must_use]
     pub fn sweep_audit(&self, step: usize) -> Row {
         let mut row = Row::of("audit segment");
         for subject in self.subjects("audit segment") {
@@ -295,7 +291,6 @@ fn fields_of(kind: &str, bytes: &[u8]) -> Vec<std::ops::Range<usize>> {
 
 /// Sweeps the ledger on a real disk, because sled does its own I/O. After any damage, the ledger
 /// must match the bundle files once it has been rebuilt at startup.
-#[must_use]
 pub fn sweep_ledger(data: &Path, scratch: &Path, step: usize) -> Row {
     let mut row = Row::of("ledger");
     let root = scratch.join("ledger-home");

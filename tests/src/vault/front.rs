@@ -53,13 +53,11 @@ impl Tap {
     }
 
     /// Intercepts the next snapshot download that has not started yet.
-    #[must_use]
     pub fn next(&self) -> oneshot::Receiver<Flowing> {
         self.next_read("sys/storage/raft/snapshot")
     }
 
     /// Intercepts the next successful GET response for `path`.
-    #[must_use]
     pub fn next_read(&self, path: &str) -> oneshot::Receiver<Flowing> {
         let (sender, receiver) = oneshot::channel();
         self.seen().waiting.push((format!("/v1/{path}"), sender));
@@ -67,7 +65,6 @@ impl Tap {
     }
 
     /// Returns and clears the recorded snapshot requests, formatted like `GET snapshot`.
-    #[must_use]
     pub fn calls(&self) -> Vec<String> {
         std::mem::take(&mut self.seen().calls)
     }

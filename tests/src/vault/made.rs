@@ -49,7 +49,6 @@ fn wrap(plain: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a record with an unencrypted value.
-#[must_use]
 pub fn clear(key: &str, value: Vec<u8>) -> Vec<u8> {
     Entry { key: key.to_owned(), value }.encode_length_delimited_to_vec()
 }
@@ -59,13 +58,11 @@ fn under(barrier: &[u8; 32], key: &str, plain: &[u8]) -> Vec<u8> {
 }
 
 /// Encodes a record that is encrypted with the barrier key.
-#[must_use]
 pub fn sealed(key: &str, plain: impl AsRef<[u8]>) -> Vec<u8> {
     under(&BARRIER_KEY, key, plain.as_ref())
 }
 
 /// Returns the records that every Vault has, except for the mount table.
-#[must_use]
 pub fn core() -> Vec<Vec<u8>> {
     let keyring = json!({"Keys": [{"Term": 1, "Value": BASE64_STANDARD.encode(BARRIER_KEY)}]});
     let config = json!({"type": "shamir", "secret_shares": 1, "secret_threshold": 1});
@@ -78,7 +75,6 @@ pub fn core() -> Vec<Vec<u8>> {
 }
 
 /// Returns a mount table entry for a KV version 1 engine.
-#[must_use]
 pub fn mount(path: &str, uuid: &str, namespace: &str) -> Value {
     json!({"path": path, "type": "kv", "uuid": uuid, "namespace_id": namespace})
 }
@@ -131,7 +127,6 @@ pub fn write(to: impl Write, bytes: u64, records: impl Iterator<Item = Vec<u8>>)
 }
 
 /// Returns an archive of the records from [`core()`] followed by `records`.
-#[must_use]
 pub fn archive(records: Vec<Vec<u8>>) -> Vec<u8> {
     let (records, mut archive) = ([core(), records].concat(), Vec::new());
     let bytes = records.iter().map(|record| record.len() as u64).sum();

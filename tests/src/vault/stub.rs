@@ -49,7 +49,6 @@ impl Write for Sent {
 }
 
 /// Returns a snapshot writer that writes these bytes.
-#[must_use]
 pub fn these(bytes: Vec<u8>) -> Writer {
     Arc::new(move |to| to.write_all(&bytes))
 }
@@ -98,7 +97,6 @@ impl Stub {
     }
 
     /// Returns the stub's URL.
-    #[must_use]
     pub fn address(&self) -> String {
         format!("http://{}", self.port.address())
     }

@@ -186,7 +186,6 @@ impl Reading {
 
 impl Opened {
     /// Returns the information that is readable without keys.
-    #[must_use]
     pub const fn outline(&self) -> &Outline {
         &self.outline
     }

@@ -28,7 +28,6 @@ fn fields(data: Option<&RawValue>) -> BTreeMap<String, Box<RawValue>> {
 
 /// Compares two JSON values. Numbers are compared as text, because a float cannot represent all of
 /// them.
-#[must_use]
 pub fn is_same(one: &RawValue, other: &RawValue) -> bool {
     fn both<'v, T: serde::Deserialize<'v>>(values: [&'v RawValue; 2]) -> Option<(T, T)> {
         let [one, other] = values.map(|value| serde_json::from_str(value.get()).ok());
@@ -48,7 +47,6 @@ pub fn is_same(one: &RawValue, other: &RawValue) -> bool {
 }
 
 /// Returns the fields that differ, including their values if `with_values` is set.
-#[must_use]
 pub fn field_changes(
     old: Option<&RawValue>,
     new: Option<&RawValue>,
@@ -71,7 +69,6 @@ pub fn field_changes(
 }
 
 /// Describes the differences other than values, one phrase each.
-#[must_use]
 pub fn changes(old: &Secret, new: &Secret) -> Vec<String> {
     let mut changes = Vec::new();
     let [before, after] = [old, new].map(Secret::versions_text);

@@ -25,7 +25,6 @@ pub struct Share {
 
 impl Share {
     /// Returns the key in hex, as Vault accepts it.
-    #[must_use]
     pub fn hex(&self) -> Zeroizing<String> {
         Zeroizing::new(hex::encode(&self.bytes))
     }
@@ -56,7 +55,6 @@ pub enum KeysError {
 
 impl KeysError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::None(_) => Code::KeyMissing,

@@ -49,7 +49,6 @@ pub struct Mount {
 
 impl Mount {
     /// Returns whether Vault continually writes to this mount during normal operation.
-    #[must_use]
     pub fn is_restless(&self) -> bool {
         ["cubbyhole", "identity", "token"].contains(&self.engine.trim_start_matches("ns_"))
     }

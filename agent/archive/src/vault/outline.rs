@@ -64,7 +64,6 @@ pub struct Seal {
 
 impl Seal {
     /// Returns whether the Vault is unsealed with unseal keys.
-    #[must_use]
     pub fn is_shamir(&self) -> bool {
         self.kind == "shamir"
     }
@@ -100,7 +99,6 @@ pub struct Outline {
 
 impl Snapshot {
     /// Returns the Consul KV prefixes that hold a Vault's storage.
-    #[must_use]
     pub fn vault_folders(&self) -> Vec<&str> {
         let entries = self.core.entries.iter();
         let sealed = entries.filter(|(_, value)| value.starts_with(b"{"));
@@ -150,13 +148,11 @@ pub(super) type Viewer<'v> = &'v mut dyn FnMut(&str, &[u8]) -> Result<(), Flaw>;
 
 impl Outline {
     /// Returns the underlying snapshot.
-    #[must_use]
     pub const fn snapshot(&self) -> &Snapshot {
         &self.snapshot
     }
 
     /// Returns the generation, abbreviated for display.
-    #[must_use]
     pub fn short_generation(&self) -> &str {
         &self.generation[..12]
     }

@@ -20,7 +20,6 @@ pub enum State {
 }
 
 impl State {
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::There => "there",
@@ -79,14 +78,12 @@ pub struct Secret {
 
 impl Secret {
     /// Returns the version with the given number, or the newest for `None`.
-    #[must_use]
     pub fn version(&self, number: Option<u64>) -> Option<&Version> {
         let number = number.unwrap_or(self.current);
         self.versions.iter().find(|version| version.number == number)
     }
 
     /// Summarizes the versions, as in `1-3, 4 deleted`. Returns an empty string for KV v1.
-    #[must_use]
     pub fn versions_text(&self) -> String {
         let versions = if self.kv_version == 1 { &[] } else { &self.versions[..] };
         let runs = versions.chunk_by(|a, b| a.state == b.state && a.number + 1 == b.number);

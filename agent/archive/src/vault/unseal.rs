@@ -44,7 +44,6 @@ pub enum OpenError {
 
 impl OpenError {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::AutoUnseal(_) | Self::TooFew { .. } => Code::KeyMissing,
@@ -54,7 +53,6 @@ impl OpenError {
     }
 
     /// Returns the suggested fix.
-    #[must_use]
     pub const fn remedy(&self) -> &'static str {
         match self {
             Self::AutoUnseal(_) => {

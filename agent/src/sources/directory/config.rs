@@ -40,7 +40,6 @@ pub struct DirectoryConfig {
 
 impl DirectoryConfig {
     /// Wraps the settings in a source configuration with this name.
-    #[must_use]
     pub fn named(self, name: &str) -> SourceConfig {
         SourceConfig { name: name.to_owned(), kind: Some(&KIND), settings: Arc::new(self) }
     }

@@ -15,7 +15,6 @@ use crate::patterns::Patterns;
 
 impl KindCatalog {
     /// Returns the path globs that a pattern expands to if it names kinds as `kubectl` does.
-    #[must_use]
     pub fn aliases(&self, glob: &str) -> Vec<String> {
         let terms = self.split_list(glob);
         if !terms.is_empty() {

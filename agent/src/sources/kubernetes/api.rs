@@ -83,7 +83,6 @@ pub enum ApiFailure {
 
 impl ApiFailure {
     /// Returns the stable error code.
-    #[must_use]
     pub const fn code(&self) -> Code {
         match self {
             Self::Config { .. } => Code::InvalidConfig,
@@ -98,7 +97,6 @@ impl ApiFailure {
     }
 
     /// Returns a suggested fix if the message has none. The fix never involves a coordinator.
-    #[must_use]
     pub const fn remedy(&self) -> Option<&'static str> {
         match self.code() {
             Code::Unavailable => Some(
@@ -224,7 +222,6 @@ impl Api {
     }
 
     /// Returns the cluster's name in the kubeconfig, or `in-cluster` without one.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }

@@ -55,7 +55,6 @@ fn is_part(text: &str, part: &str) -> bool {
 
 /// Returns whether the text is the catch-all category `all` or `*`. In `kubectl`, `all` covers
 /// workloads and Services, but no configuration, secrets or data.
-#[must_use]
 pub fn is_category(text: &str) -> bool {
     ["all", "*"].iter().any(|category| text.eq_ignore_ascii_case(category))
 }

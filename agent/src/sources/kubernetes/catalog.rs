@@ -121,7 +121,6 @@ impl KindCatalog {
     }
 
     /// Returns whether the catalog is empty, as for a backup without Kubernetes sources.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -199,7 +198,6 @@ impl KindCatalog {
 
     /// Splits a list of kinds, as `cm,secret` or `cm,secret/db`, into one term per kind. Returns nothing if the text
     /// is not such a list.
-    #[must_use]
     pub fn split_list(&self, text: &str) -> Vec<String> {
         let (list, rest) = text.split_at(text.find('/').unwrap_or(text.len()));
         match list.contains(',') && list.split(',').any(|kind| self.knows(kind)) {

@@ -25,7 +25,6 @@ pub struct ObjectFilter {
 
 impl ObjectFilter {
     /// Returns whether no criteria are set.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.kinds.is_empty() && self.namespaces.is_empty() && self.labels.is_empty()
     }

@@ -36,7 +36,6 @@ pub struct Kind {
 
 impl Kind {
     /// Returns the `apiVersion` of its objects.
-    #[must_use]
     pub fn api_version(&self) -> String {
         if self.name.group.is_empty() {
             self.version.clone()
@@ -46,7 +45,6 @@ impl Kind {
     }
 
     /// Returns the resource with its group, as in RBAC: `deployments.apps`.
-    #[must_use]
     pub fn resource(&self) -> String {
         if self.name.group.is_empty() {
             self.plural.clone()
@@ -85,7 +83,6 @@ impl Kind {
     }
 
     /// Returns whether the kind supports the verb.
-    #[must_use]
     pub fn can(&self, verb: &str) -> bool {
         self.verbs.iter().any(|known| known == verb)
     }
@@ -102,20 +99,17 @@ impl Kind {
     }
 
     /// Returns whether the kind supports `list` and `get`.
-    #[must_use]
     pub fn is_listable(&self) -> bool {
         self.can("list") && self.can("get")
     }
 
     /// Returns whether the kind is a read-only view of data kept elsewhere. A kind whose CRD is
     /// being deleted also lacks `create`, but still supports `delete`.
-    #[must_use]
     pub fn is_view(&self) -> bool {
         !self.can("create") && !self.can("delete")
     }
 
     /// Builds the name of an object of this kind.
-    #[must_use]
     pub fn object(&self, namespace: Option<&str>, name: &str) -> ObjectName {
         ObjectName {
             kind: self.name.clone(),
@@ -194,7 +188,6 @@ impl Kinds {
     }
 
     /// Returns the catalog of kind names.
-    #[must_use]
     pub const fn catalog(&self) -> &KindCatalog {
         &self.catalog
     }
@@ -241,7 +234,6 @@ impl Kinds {
     }
 
     /// Returns a kind in its preferred version.
-    #[must_use]
     pub fn get(&self, name: &KindName) -> Option<&Kind> {
         self.kinds.get(name)
     }
@@ -257,7 +249,6 @@ impl Kinds {
     }
 
     /// Returns a kind in a specific version.
-    #[must_use]
     pub fn in_version(&self, name: &KindName, api_version: &str) -> Option<&Kind> {
         self.served.get(name)?.iter().find(|kind| kind.api_version() == api_version)
     }

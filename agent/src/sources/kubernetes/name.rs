@@ -20,14 +20,12 @@ pub struct KindName {
 
 impl KindName {
     /// Creates a kind name. The core group can be given as an empty string or `core`.
-    #[must_use]
     pub fn new(group: &str, kind: &str) -> Self {
         let group = if group == CORE { "" } else { group };
         Self { group: group.to_owned(), kind: kind.to_owned() }
     }
 
     /// Returns whether this is the given group and kind.
-    #[must_use]
     pub fn is(&self, group: &str, kind: &str) -> bool {
         self.group == group && self.kind == kind
     }
@@ -51,7 +49,6 @@ pub struct ObjectName {
 
 impl ObjectName {
     /// Parses an item path. Returns `None` if it is not an object path.
-    #[must_use]
     pub fn parse(path: &[u8]) -> Option<Self> {
         let text = std::str::from_utf8(path).ok()?;
         let parts: Vec<&str> = text.split('/').collect();
@@ -72,13 +69,11 @@ impl ObjectName {
     }
 
     /// Returns the name for use in a request URL. The request builder percent-encodes it.
-    #[must_use]
     pub fn in_url(&self) -> String {
         self.name.clone()
     }
 
     /// Returns the item path.
-    #[must_use]
     pub fn path(&self) -> Vec<u8> {
         self.to_string().into_bytes()
     }

@@ -132,7 +132,6 @@ fn remove_from(outer: &mut Map<String, Value>, inner: &str, keys: &[&str]) {
 }
 
 /// Encodes an object as compact JSON with sorted keys.
-#[must_use]
 pub(crate) fn encode(object: &Value) -> Zeroizing<Vec<u8>> {
     // Allocate the exact size up front, so that reallocation leaves no copy of a secret in memory.
     let mut bytes = Zeroizing::new(Vec::with_capacity(encoded_bytes(object)));

@@ -28,7 +28,6 @@ pub enum Phase {
 }
 
 /// Returns the phase of a kind. `custom` is whether a CRD defines it.
-#[must_use]
 pub(crate) fn phase(kind: &KindName, custom: bool) -> Phase {
     match (kind.group.as_str(), kind.kind.as_str()) {
         ("", "Namespace") => Phase::Namespaces,
@@ -75,7 +74,6 @@ fn is_before_owners(phase: Phase) -> bool {
 
 /// Returns an object's owners. Each is listed twice, as namespaced and as cluster-scoped. A token
 /// Secret also depends on its ServiceAccount, without which the cluster deletes it.
-#[must_use]
 pub(crate) fn owners(name: &ObjectName, object: &Value) -> Vec<ObjectName> {
     let mut owners = Vec::new();
     for reference in object["metadata"]["ownerReferences"].as_array().into_iter().flatten() {
@@ -96,7 +94,6 @@ pub(crate) fn owners(name: &ObjectName, object: &Value) -> Vec<ObjectName> {
 }
 
 /// Returns the ServiceAccount of a token Secret.
-#[must_use]
 pub(crate) fn account_of(name: &ObjectName, object: &Value) -> Option<ObjectName> {
     if !name.kind.is("", "Secret") || object["type"] != "kubernetes.io/service-account-token" {
         return None;
@@ -111,7 +108,6 @@ pub(crate) fn account_of(name: &ObjectName, object: &Value) -> Option<ObjectName
 }
 
 /// Groups object indexes into waves. Each wave starts after the previous one completes.
-#[must_use]
 pub(crate) fn waves(objects: &[Ordered]) -> Vec<(Phase, Vec<usize>)> {
     let places: HashMap<&ObjectName, usize> =
         objects.iter().enumerate().map(|(place, object)| (&object.name, place)).collect();

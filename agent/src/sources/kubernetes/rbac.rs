@@ -36,7 +36,6 @@ const OVERWRITES: [&str; 3] = ["create", "patch", "update"];
 
 /// Returns the objects to apply: a ServiceAccount, a role for exactly the policy's kinds, and a
 /// binding.
-#[must_use]
 pub fn rbac<'a>(
     policy: &Policy,
     kinds: impl Iterator<Item = &'a Kind>,
@@ -160,7 +159,6 @@ pub fn rbac<'a>(
 
 impl Account {
     /// Returns the ServiceAccount object.
-    #[must_use]
     pub fn object(&self) -> Value {
         json!({ "apiVersion": "v1", "kind": "ServiceAccount",
             "metadata": { "name": self.name, "namespace": self.namespace } })
@@ -194,7 +192,6 @@ impl Account {
     }
 
     /// Returns the RBAC objects for managing the cluster key, if it is stored in a Secret.
-    #[must_use]
     pub fn for_store_secret(&self) -> Vec<Value> {
         let Some(secret) = &self.store_secret else { return Vec::new() };
         let rules = [

@@ -66,7 +66,6 @@ pub struct Policy {
 
 impl Policy {
     /// Returns whether any object of the kind can be selected, so that the kind must be listed.
-    #[must_use]
     pub fn lists(&self, kind: &KindName) -> bool {
         let include = &self.selection.include;
         let is_named = || include.expanded().any(|glob| names(glob, kind));
@@ -76,14 +75,12 @@ impl Policy {
     }
 
     /// Returns whether a served kind must be listed. Read-only views are listed only on request.
-    #[must_use]
     pub fn lists_served(&self, kind: &Kind) -> bool {
         let is_named = || self.selection.include.expanded().any(|glob| names(glob, &kind.name));
         self.lists(&kind.name) && (!kind.is_view() || self.everything || is_named())
     }
 
     /// Returns whether an object, as returned by the server, is selected.
-    #[must_use]
     pub fn takes(&self, name: &ObjectName, object: &Value) -> bool {
         self.selection.chooses(&name.path())
             && (self.everything || !made::is_made(name, object))
@@ -123,7 +120,6 @@ impl Policy {
     }
 
     /// Returns how the object's content is stored.
-    #[must_use]
     pub fn place(&self, name: &ObjectName) -> Place {
         if self.keys.matches(&name.path()) {
             Place::KeyBundle
@@ -135,7 +131,6 @@ impl Policy {
     }
 
     /// Returns whether the object's `status` is backed up.
-    #[must_use]
     pub fn keeps_status(&self, name: &ObjectName) -> bool {
         self.status.matches(&name.path())
     }

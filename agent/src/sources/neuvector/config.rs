@@ -145,7 +145,6 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
 impl NeuVectorConfig {
     /// Returns the connection to NeuVector's cluster: the configured one, else that of the agent's
     /// only Kubernetes source, else the cluster that the agent runs in.
-    #[must_use]
     pub fn connection(&self, sources: &[SourceConfig]) -> Connection {
         connection_of(self.connection.as_ref(), sources)
     }

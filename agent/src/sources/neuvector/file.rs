@@ -49,7 +49,6 @@ pub enum FileError {
 
 impl FileError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Unreadable { source, .. } if input_file::is_too_large(source) => Code::TooLarge,

@@ -69,7 +69,6 @@ pub(super) fn key_of(item: &Item) -> Option<String> {
 }
 
 /// Returns whether an item's path is that of a NeuVector key.
-#[must_use]
 pub fn is_key(item: &Item) -> bool {
     item.kind == ItemKind::File && key_of(item).is_some_and(|key| endpoint::of_key(&key).is_some())
 }

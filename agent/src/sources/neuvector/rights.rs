@@ -18,7 +18,6 @@ fn rule(group: &str, resource: &str, names: &[&str], verbs: &[&str]) -> Value {
 }
 
 /// Returns a Role, a ClusterRole and their bindings for the named source.
-#[must_use]
 pub fn rights(source: &str, config: &NeuVectorConfig, account: &Account) -> Vec<Value> {
     let certificate = config.certificate_secret.as_deref().unwrap_or(CERTIFICATE_SECRET);
     let mut secrets = vec![SECRET_NAME];

@@ -104,7 +104,6 @@ fn read(table: &mut Table<'_>) -> Result<Arc<dyn Settings>, Error> {
 impl VaultConfig {
     /// Returns the connection to the AppBinding's cluster: the configured one, else that of the
     /// agent's only Kubernetes source, else the cluster that the agent runs in.
-    #[must_use]
     pub fn connection(&self, sources: &[SourceConfig]) -> Connection {
         connection_of(self.connection.as_ref(), sources)
     }

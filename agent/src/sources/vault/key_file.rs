@@ -71,7 +71,6 @@ pub enum KeyFileError {
 
 impl KeyFileError {
     /// Returns the stable error code.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::Read { source, .. } => input_file::error_code(source),

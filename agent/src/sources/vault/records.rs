@@ -57,7 +57,6 @@ pub enum Restorable {
 
 /// Returns the version that a restore must request. This is [`Restorable::Whole`] except for
 /// secrets whose newest version is deleted or destroyed.
-#[must_use]
 pub fn version_to_restore(item: &Item) -> Restorable {
     let about = archives::about(item).filter(|_| is_secret(item)).unwrap_or_default();
     about.strip_prefix(VERSIONS).map_or(Restorable::Whole, restorable)

@@ -39,7 +39,6 @@ impl Command {
     /// Returns how the command is audited. Every new command needs an entry here.
     ///
     /// Returns `None` for the command that carries its own action name.
-    #[must_use]
     pub const fn act(&self) -> Option<Act> {
         use When::{Always, ByOthers, Refused};
         let (word, when) = match self {

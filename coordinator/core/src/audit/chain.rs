@@ -60,13 +60,11 @@ pub enum ChainError {
 
 impl AuditHead {
     /// Returns the position before the first entry of a fleet's log.
-    #[must_use]
     pub fn first(fleet: FleetId) -> Self {
         Self { number: 0, hash: Sha256::digest_parts(&[FIRST, fleet.as_bytes()]) }
     }
 
     /// Returns the position after `encoded`, without validating the entry.
-    #[must_use]
     pub fn link(&self, encoded: &[u8]) -> Self {
         let hash = Sha256::digest_parts(&[LINK, &self.hash, encoded]);
         Self { number: self.number + 1, hash }
@@ -118,13 +116,11 @@ impl std::fmt::Debug for Segment {
 
 impl Segment {
     /// Returns the zero-based segment number. All segments have the same number of entries.
-    #[must_use]
     pub fn number(&self) -> u64 {
         self.previous.number / AUDIT_SEGMENT_ENTRIES as u64
     }
 
     /// Encodes the segment in its file format.
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         let length: usize = self.entries.iter().map(|entry| 4 + entry.len()).sum();
         let mut bytes = Vec::with_capacity(HEADER_BYTES + length);

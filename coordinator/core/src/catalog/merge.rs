@@ -50,7 +50,6 @@ pub struct CatalogMerge {
 
 impl CatalogMerge {
     /// Selects the records that add to a snapshot of log index `index`.
-    #[must_use]
     pub fn new(snapshot: State, index: LogIndex, mut records: Vec<CatalogRecord>) -> Self {
         let mut merge = Self { snapshot, index, records: BTreeMap::new() };
         let fleet = |state: &State| state.fleet().map(|fleet| fleet.id);
@@ -68,7 +67,6 @@ impl CatalogMerge {
     }
 
     /// Whether a record of this name may list backups that neither the snapshot nor a full record has.
-    #[must_use]
     pub fn is_relevant(&self, name: RecordName) -> bool {
         let generation = self.snapshot.fleet().map_or(0, |fleet| fleet.generation);
         let is_newer = self.snapshot.cluster(&name.cluster).is_none_or(|cluster| {
@@ -82,13 +80,11 @@ impl CatalogMerge {
     }
 
     /// Whether no record adds to the snapshot.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.records.is_empty()
     }
 
     /// The objects whose signed headers [`Self::apply`] needs, with their generations.
-    #[must_use]
     pub fn objects(&self) -> BTreeMap<BundleId, LogIndex> {
         let rows = self.records.values().flatten().flat_map(|record| record.state.bundles());
         rows.filter(|(id, _)| self.snapshot.bundle(id).is_none())
@@ -98,7 +94,6 @@ impl CatalogMerge {
 
     /// Returns the snapshot with the newer backups added. A bundle without an entry in `headers`
     /// counts as absent. `has_bundles` is whether the snapshot file contains its own bundles.
-    #[must_use]
     pub fn apply(
         &self,
         headers: &BTreeMap<BundleId, SignedHeader>,

@@ -41,7 +41,6 @@ impl State {
     ///
     /// They may not if bundles are stored in the bucket. They also may not during a voter change,
     /// because the log alone would not give them to the new voters.
-    #[must_use]
     pub fn takes_carried(&self) -> bool {
         self.home().to == BundleHome::Disks && self.change().is_none()
     }

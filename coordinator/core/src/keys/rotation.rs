@@ -252,14 +252,12 @@ impl State {
     }
 
     /// Returns whether a recovery key rotation is in progress.
-    #[must_use]
     pub fn is_rotating(&self) -> bool {
         self.keys.former.last().is_some_and(|former| !former.finished)
     }
 
     /// Returns the cluster's key bundles whose wrapped keys are encrypted with a former recovery
     /// key. Each appears once, with the oldest backup that needs it, in backup order.
-    #[must_use]
     pub fn key_bundles_owed(&self, cluster: &ClusterId) -> Vec<(BundleId, proto_types::Sequence)> {
         let newest = generation(self);
         let mut found: Vec<(BundleId, proto_types::Sequence)> = Vec::new();

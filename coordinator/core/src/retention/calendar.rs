@@ -30,7 +30,6 @@ pub(super) struct Period(i64, i32);
 
 impl Zone {
     /// Builds the offset table of a time zone.
-    #[must_use]
     pub fn of(zone: &TimeZone) -> Self {
         let first = Timestamp::from_second(YEARS.start).unwrap_or_default();
         let mut offsets = vec![(YEARS.start, zone.to_offset(first).seconds())];
@@ -51,7 +50,6 @@ impl Zone {
     }
 
     /// Returns the IANA name.
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.name
     }

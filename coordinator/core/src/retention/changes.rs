@@ -45,7 +45,6 @@ pub struct SetLabels {
 
 impl SetLabels {
     /// Returns `labels` with this change applied.
-    #[must_use]
     pub fn applied_to(&self, labels: &Labels) -> Labels {
         let left = labels.iter().filter(|(key, _)| !self.remove.contains(*key));
         left.chain(&self.set).map(|(key, value)| (key.clone(), value.clone())).collect()
@@ -147,19 +146,16 @@ pub(crate) fn put_labels(state: &mut State, cluster: &ClusterId, labels: Labels)
 
 impl State {
     /// Returns the active policies, with the admin who applied them.
-    #[must_use]
     pub const fn in_force(&self) -> Option<&InForce> {
         self.retention.in_force.as_ref()
     }
 
     /// Returns the active policies.
-    #[must_use]
     pub fn policies(&self) -> Option<&Policies> {
         self.in_force().map(|in_force| &*in_force.policies)
     }
 
     /// Returns whether the fleet is new enough for a coordinator to set its initial policies.
-    #[must_use]
     pub fn takes_first_policies(&self) -> bool {
         self.in_force().is_none()
             && self.points.is_empty()
@@ -167,7 +163,6 @@ impl State {
     }
 
     /// Returns the pending policies, with the ID of their change.
-    #[must_use]
     pub fn policies_waiting(&self) -> Option<(LogIndex, &Policies)> {
         self.acts().find_map(|(act, row)| match &row.what {
             DelayedAct::SetPolicies { policies } => Some((act, &**policies)),
@@ -176,7 +171,6 @@ impl State {
     }
 
     /// Returns a cluster's pending labels, with the ID of their change.
-    #[must_use]
     pub fn labels_waiting(&self, of: &ClusterId) -> Option<(LogIndex, &Labels)> {
         self.acts().find_map(|(act, row)| match &row.what {
             DelayedAct::SetLabels { cluster, labels } if cluster == of => Some((act, labels)),
@@ -186,7 +180,6 @@ impl State {
 
     /// Returns whether a cluster would keep fewer backups under `policies`, with its current or
     /// pending labels.
-    #[must_use]
     pub fn policies_keep_less(&self, policies: &Policies, cluster: &Cluster) -> bool {
         self.all_labels(cluster).any(|labels| {
             Plan::of(Some(policies), labels).keeps_less_than(&Plan::of(self.policies(), labels))
@@ -195,7 +188,6 @@ impl State {
 
     /// Returns whether a cluster would keep fewer backups with `labels`, under the active or
     /// pending policies.
-    #[must_use]
     pub fn labels_keep_less(&self, labels: &Labels, cluster: &Cluster) -> bool {
         self.all_policies().any(|policies| {
             Plan::of(policies, labels).keeps_less_than(&Plan::of(policies, &cluster.labels))

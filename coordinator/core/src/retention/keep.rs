@@ -43,7 +43,6 @@ impl Rule {
         [Self::Hourly, Self::Daily, Self::Weekly, Self::Monthly, Self::Yearly];
 
     /// Returns the rule's key in a policy file.
-    #[must_use]
     pub const fn as_str(self) -> &'static str {
         match self {
             Self::Last => "last",
@@ -57,7 +56,6 @@ impl Rule {
     }
 
     /// Returns the rule's maximum value.
-    #[must_use]
     pub const fn most(self) -> u64 {
         match self {
             Self::Within => 36_500 * DAY,
@@ -66,7 +64,6 @@ impl Rule {
     }
 
     /// Formats a value of this rule as it is written in a policy file.
-    #[must_use]
     pub fn show(self, number: u64) -> String {
         if self != Self::Within {
             return number.to_string();
@@ -84,7 +81,6 @@ pub struct Keep([u64; Rule::ALL.len()]);
 
 impl Keep {
     /// Returns the value of a rule.
-    #[must_use]
     pub const fn get(&self, rule: Rule) -> u64 {
         self.0[rule as usize]
     }
@@ -109,14 +105,12 @@ impl Keep {
 
     /// Returns whether any rule is time-based. With only a count, a compromised agent could
     /// displace every backup by committing new ones.
-    #[must_use]
     pub fn goes_by_time(&self) -> bool {
         self.rules().any(|(rule, _)| rule != Rule::Last)
     }
 
     /// Returns the maximum number of backups that these rules keep for a constantly changing
     /// cluster, excluding protected backups.
-    #[must_use]
     pub fn points_most(&self) -> u64 {
         let newest = self.get(Rule::Last).max(self.get(Rule::Within) / POINT_EVERY + 1);
         newest + Rule::CALENDAR.into_iter().map(|rule| self.get(rule)).sum::<u64>()

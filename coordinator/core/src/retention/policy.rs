@@ -59,7 +59,6 @@ pub enum Plan<'a> {
 
 impl Selector {
     /// Returns whether the selector matches `labels`.
-    #[must_use]
     pub fn names(&self, labels: &Labels) -> bool {
         self.0.iter().all(|(key, term)| {
             labels.get(key).is_some_and(|value| term.values.contains(value)) != term.is_negated
@@ -67,7 +66,6 @@ impl Selector {
     }
 
     /// Returns an upper bound on the selector's encoded size.
-    #[must_use]
     pub fn bytes(&self) -> usize {
         let values = |term: &Term| term.values.iter().map(|value| value.len() + 3).sum::<usize>();
         self.0.iter().map(|(key, term)| key.len() + 8 + values(term)).sum()
@@ -82,7 +80,6 @@ impl Policies {
 
     /// Returns whether both sets define the same policies, ignoring order, file name and line
     /// numbers.
-    #[must_use]
     pub fn say_the_same(&self, other: &Self) -> bool {
         let has = |policy: &Policy| {
             let same = |that: &Policy| {
@@ -95,7 +92,6 @@ impl Policies {
     }
 
     /// Returns whether the policies are valid and within all limits.
-    #[must_use]
     pub fn are_valid(&self) -> bool {
         let names: BTreeSet<&str> = self.list.iter().map(|policy| &*policy.name).collect();
         let is_valid = |policy: &Policy| {
@@ -113,7 +109,6 @@ impl Policies {
 
 impl<'a> Plan<'a> {
     /// Computes the effective retention of a cluster with these labels.
-    #[must_use]
     pub fn of(policies: Option<&'a Policies>, labels: &Labels) -> Self {
         let sum = |policies: &'a Policies| {
             let keep = policies.naming(labels).map(|policy| policy.keep).reduce(Keep::plus)?;
@@ -123,7 +118,6 @@ impl<'a> Plan<'a> {
     }
 
     /// Returns whether this plan could ever prune a backup that `other` keeps.
-    #[must_use]
     pub fn keeps_less_than(&self, other: &Self) -> bool {
         match (self, other) {
             (Self::Everything, _) => false,

@@ -116,7 +116,6 @@ impl State {
     /// last good backup only after it has detected a loss.
     ///
     /// The leader must read back the backups in `verified` before it proposes the command.
-    #[must_use]
     pub fn removal_due(
         &self,
         cluster: &Cluster,

@@ -26,7 +26,6 @@ pub struct Verdicts<'a> {
 
 impl State {
     /// Evaluates a cluster's retention in the current state.
-    #[must_use]
     pub fn verdicts<'a>(&'a self, cluster: &'a Cluster, now: LogTime) -> Verdicts<'a> {
         let plan = Plan::of(self.policies(), &cluster.labels);
         let mut verdicts = self.verdicts_by(cluster, plan, now);
@@ -48,7 +47,6 @@ impl State {
     }
 
     /// Evaluates a cluster's retention under `plan`, assuming that time is not frozen.
-    #[must_use]
     pub fn verdicts_by<'a>(
         &'a self,
         cluster: &Cluster,
@@ -163,13 +161,11 @@ impl<'a> Verdicts<'a> {
     }
 
     /// Returns the sequence number ranges of the backups to prune.
-    #[must_use]
     pub fn runs(&self) -> Vec<Run> {
         Run::join(self.going().map(|point| point.sequence))
     }
 
     /// Returns the number and total size of the bundles that pruning would free.
-    #[must_use]
     pub fn freed(&self) -> (u64, u64) {
         let rows = needed_by(self.going())
             .into_iter()

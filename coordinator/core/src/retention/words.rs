@@ -14,7 +14,6 @@ use crate::rows::PointRow;
 
 impl<'a> Verdicts<'a> {
     /// Returns all backups, oldest first, with whether each is kept and the explanations.
-    #[must_use]
     pub fn in_words(&self) -> Vec<(&'a PointRow, bool, Vec<String>)> {
         let utc = Zone::of(&jiff::tz::TimeZone::UTC);
         let (keep, zone) = match self.plan {

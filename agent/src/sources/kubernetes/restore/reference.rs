@@ -17,7 +17,6 @@ pub struct ObjectReference {
 
 impl ObjectReference {
     /// Parses `KIND/NAME`. Returns `None` if either part is missing.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (kind, name) = text.rsplit_once('/')?;
         let is_complete = !kind.is_empty() && !name.is_empty();
@@ -25,14 +24,12 @@ impl ObjectReference {
     }
 
     /// Returns whether the catalog has a kind with this spelling.
-    #[must_use]
     pub fn has_known_kind(&self, catalog: &KindCatalog) -> bool {
         catalog.knows(&self.kind)
     }
 
     /// Returns whether this refers to `object`, ignoring the namespace. As in kubectl, a built-in
     /// kind hides a custom resource of the same name: `service/web` is never a Knative Service.
-    #[must_use]
     pub fn matches(&self, object: &ObjectName, catalog: &KindCatalog) -> bool {
         let is_named = |kind: &KindName| catalog.is_called(kind, &self.kind);
         let is_hidden = || {
